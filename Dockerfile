@@ -32,6 +32,7 @@ COPY replication replication
 COPY cluster cluster
 COPY node node
 COPY gateways gateways
+COPY server server
 RUN env "PLAIT_COMPILE=$COMPILE" python3 -m pip wheel --no-deps --wheel-dir /wheels .
 RUN python3 -m pip --python /opt/plait/bin/python3 install --no-compile "$(echo /wheels/plait-*.whl)[archive,oidc]" \
     && /opt/plait/bin/python3 -m compileall -q /opt/plait/lib

@@ -12,11 +12,9 @@ loaded when it is first used, so that importing `plait` costs nothing.
 
 from __future__ import annotations
 
-import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from plait.moved_modules import MovedModuleFinder
 from plait.version import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -149,8 +147,6 @@ _EXPORTS = {
     "plait.worker.hooks": ("HandlerFailure",),
 }
 _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
-
-sys.meta_path.insert(0, MovedModuleFinder())  # first, or a moved package's modules would be loaded twice
 
 __all__ = sorted(["__version__", "blocking", *_MODULE_OF])
 

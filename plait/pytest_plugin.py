@@ -183,7 +183,7 @@ def _janitor(fixture: str) -> Iterator[tuple[Path, int]]:
 
     Signals to pytest's own group, such as Ctrl-C, do not reach the brokers.
     """
-    from plait.config.platforms import unsupported_platform
+    from plait.common.platforms import unsupported_platform
     from plait.testing import janitor
 
     if problem := unsupported_platform():

@@ -41,8 +41,8 @@ PRELOADED = (
     "plait.cli",
     "plait.client",
     "plait.config",
-    "plait.server.shards",
-    "plait.server.startup",
+    "server.shards",
+    "server.startup",
     "node",
     "gateways",
 )
@@ -148,9 +148,9 @@ def _preload() -> None:
     import_module("structlog")
     del sys.modules["rich"]
     for name in (
-        "plait.server.main",
-        "plait.server.lifecycle",
-        "plait.server.testing",
+        "server.main",
+        "server.lifecycle",
+        "server.testing",
         "anyio._backends._trio",
         "rich.table",
     ):

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from cluster.auth.subjects import kafka_name
-from plait.wire.der import subject_of
+from plait.common.der import subject_of
 
 _KEYWORDS = {
     "commonName": "CN",

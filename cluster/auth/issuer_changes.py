@@ -16,8 +16,8 @@ from collections.abc import Iterable
 
 from cluster.auth.claims import SINGLE_VALUED
 from cluster.auth.issuers import Issuer
+from plait.common.plural import listing
 from plait.wire.errors import BadRequest
-from plait.wire.plural import listing
 
 
 def check_keeps_mappings(old: Issuer | None, new: Issuer, claim_is_user: bool) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from plait.wire.der import Item, dotted
+from plait.common.der import Item, dotted
 
 _KEYWORDS = {
     "2.5.4.3": "CN",

@@ -21,7 +21,7 @@ from collections import Counter
 
 from msgspec import Struct
 
-from plait.backup_protocol.histories import Claim, lacks_checkpoint, written_by_another
+from plait.wire.backup.histories import Claim, lacks_checkpoint, written_by_another
 from plait.wire.errors import InUse
 
 HISTORIES_MAX = 256

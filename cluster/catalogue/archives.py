@@ -17,7 +17,7 @@ from msgspec.structs import astuple, replace
 from cluster.catalogue.archive_histories import ArchiveHistories
 from cluster.model.commands import RecordArchive, RecordCheckpoint, RecordClaim
 from cluster.model.features import LEVEL_9
-from plait.backup_protocol.histories import Claim, KnownArchives, ReportedCheckpoint
+from plait.wire.backup.histories import Claim, KnownArchives, ReportedCheckpoint
 
 ARCHIVES_MAX = 8
 LATE_INTERVALS = 3

@@ -47,7 +47,7 @@ from cluster.model.subscription_commands import Subscribe
 from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping, without_newest_defaults
 from cluster.policies.policy import Policy, check_policy
-from plait.backup_protocol.entries import (
+from plait.wire.backup.entries import (
     AccessKeyEntry,
     AuthenticationEntry,
     BindingEntry,

@@ -35,8 +35,8 @@ from cluster.model.subscription_commands import ChangeSubscription, Subscribe
 from cluster.model.subscription_settings import SubscriptionSettings
 from cluster.model.topic_settings import PARTITIONS_LEVEL, QueueSettings, TopicSettings, setting_levels
 from cluster.policies.policy import POLICY_LEVELS, Policy
-from plait.backup_protocol.histories import Claim
-from plait.mirror_protocol.registry import Change
+from plait.wire.backup.histories import Claim
+from plait.wire.mirror.registry import Change
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE, POLICY_ALTERNATE_EXCHANGE
 from plait.wire.passwords import split_pair
 from plait.wire.quotas import QUOTAS

@@ -17,7 +17,7 @@ class MirrorNotes(Struct):
     A mirror that finishes it without force puts its own run here.
     """
     groups: dict[str, dict[str, str]] = {}
-    """By name, the fingerprints of the consumer groups that both brokers have (plait/mirror/group_notes.py)."""
+    """By name, the fingerprints of the consumer groups that both brokers have."""
 
     def apply(self, note: MirrorNote, mirrors: Mirrors) -> None:
         """Store a note, except for the names that have changed hands, or that have another request by now."""

@@ -18,7 +18,8 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topics
-from plait.mirror_protocol.registry import (
+from plait.wire.errors import InUse, NotFound
+from plait.wire.mirror.registry import (
     SILENT_MS,
     Advance,
     Change,
@@ -31,7 +32,6 @@ from plait.mirror_protocol.registry import (
     RequestFinish,
     Route,
 )
-from plait.wire.errors import InUse, NotFound
 
 _CHANGES: msgpack.Decoder[Change] = msgpack.Decoder(Change)
 

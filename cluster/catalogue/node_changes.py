@@ -6,8 +6,8 @@ from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.model.commands import AddNode, AddShard, ChangeNode, RegisterNode, RemoveNode, SetLiveness, SetShards
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Placement
+from plait.common.plural import plural
 from plait.wire.errors import LAST_ACTIVE_NODE, BadRequest, Unavailable
-from plait.wire.plural import plural
 
 
 def register(catalogue: Catalogue, command: RegisterNode) -> Node:

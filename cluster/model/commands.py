@@ -166,7 +166,7 @@ class SetHomes(Struct, frozen=True):
 class RestoreTopic(CreateOwnedTopic, frozen=True):
     """Create a topic or queue that a backup is loaded into.
 
-    See `PutTopic` in plait/backup_protocol/operations.py.
+    See `PutTopic` in plait/wire/backup/operations.py.
     """
 
     source: str = ""
@@ -191,7 +191,7 @@ class RecordArchive(Struct, frozen=True):
     """Record the progress or the error of an archiver or a standby.
 
     An archiver adds checkpoints to a continuous backup. A standby is a cluster that keeps restoring them.
-    See `ReportArchive` in plait/backup_protocol/operations.py.
+    See `ReportArchive` in plait/wire/backup/operations.py.
     """
 
     url: str
@@ -207,7 +207,7 @@ class RecordArchive(Struct, frozen=True):
 class RecordClaim(Struct, frozen=True):
     """Reserve an archive's next checkpoint, before it is written.
 
-    See `ClaimCheckpoint` in plait/backup_protocol/operations.py.
+    See `ClaimCheckpoint` in plait/wire/backup/operations.py.
     """
 
     claim: bytes
@@ -219,7 +219,7 @@ class RecordClaim(Struct, frozen=True):
 class RecordCheckpoint(Struct, frozen=True):
     """Record that a claimed checkpoint has been written.
 
-    See `ConfirmCheckpoint` in plait/backup_protocol/operations.py.
+    See `ConfirmCheckpoint` in plait/wire/backup/operations.py.
     """
 
     archive_id: str
@@ -315,7 +315,7 @@ class ChangeMirrors(Struct, frozen=True):
     """Change the records of the mirrors, which copy queues and topics from or to another broker."""
 
     change: bytes
-    """A `Change` of plait/mirror_protocol/registry.py."""
+    """A `Change` of plait/wire/mirror/registry.py."""
     log_time_ms: int
 
 

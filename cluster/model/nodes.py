@@ -16,8 +16,8 @@ from msgspec.structs import astuple, replace
 
 from cluster.model.commands import AddNode, AddShard, ChangeNode, RegisterNode, SetLiveness, SetShards
 from cluster.model.names import RACK_CHARACTERS_MAX, check_node_name
+from plait.common.plural import plural
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
-from plait.wire.plural import plural
 
 HOSTS_MAX = 64
 NODES_MAX = 512

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from plait import backoff
+from plait.common import backoff
 from plait.wire.partitioning import partition_for_key
 from replication.runtime.environment import Buffer
 

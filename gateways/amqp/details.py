@@ -10,8 +10,8 @@ from gateways.amqp.confirms import PublishTracker
 from gateways.amqp.consume_queue import QueueConsumer
 from gateways.amqp.consumers import Consumer, Consumers
 from gateways.amqp.session import Session
-from plait.mapping.amqp import plain_value
 from plait.wire.amqp.tables import decode_table
+from plait.wire.mapping.amqp import plain_value
 
 
 def describe_session(session: Session, address: tuple[str, int]) -> dict[str, Any]:

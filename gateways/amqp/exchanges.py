@@ -13,8 +13,8 @@ from gateways.amqp.errors import AmqpError, Code
 from gateways.amqp.queues import locked
 from gateways.amqp.scope import Scope
 from node.broker import BindingInfo, ExchangeInfo
-from plait.mapping.amqp import plain_value
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, NotFound
+from plait.wire.mapping.amqp import plain_value
 from plait.wire.native.requests.exchanges import ALTERNATE_EXCHANGE
 
 _ARGUMENT_OF = {"declared_alternate": ALTERNATE_EXCHANGE, "matching": DELAYED_MATCHING}

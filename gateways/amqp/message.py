@@ -1,4 +1,4 @@
-"""Translates between AMQP messages and records. plait/mapping/amqp.py describes the stored form."""
+"""Translates between AMQP messages and records. plait/wire/mapping/amqp.py describes the stored form."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from msgspec import Struct
 from cluster.model.dead_letter_counts import DeathCount, read_counts
 from gateways.amqp.deaths import death_headers
 from gateways.amqp.errors import AmqpError, Code
-from plait.mapping.amqp import (
-    RESERVED_PREFIXES,
-    Incoming,
-    InvalidProperties,
-    MalformedProperties,
-    translate_properties,
-)
 from plait.wire.amqp.properties import Properties, decode_properties, encode_properties, with_headers
 from plait.wire.amqp.tables import MALFORMED, decode_table, encode_table, short
 from plait.wire.batch import Record, read_headers
 from plait.wire.headers import delivery
 from plait.wire.headers.protocols import AMQP_PROPERTIES, AMQP_TEXT_PROPERTIES
 from plait.wire.headers.routing import EXCHANGE, ROUTING_KEY
+from plait.wire.mapping.amqp import (
+    RESERVED_PREFIXES,
+    Incoming,
+    InvalidProperties,
+    MalformedProperties,
+    translate_properties,
+)
 
 KEY = "plait.key"
 """The application header in which a consumer gets the key of a record."""

@@ -16,8 +16,8 @@ from gateways.amqp.parser import COMMAND_BYTES, Publish
 from gateways.amqp.reply_to import ADDRESS_PREFIX, REPLY_QUEUE_BYTES, send_reply, with_reply_address
 from gateways.amqp.tx import Transaction
 from node.broker import Broker, FlowControl
-from plait.mapping.amqp import Incoming
 from plait.wire.errors import PlaitError
+from plait.wire.mapping.amqp import Incoming
 from replication.runtime.promise import Promise
 
 

@@ -20,7 +20,7 @@ from gateways.definitions import schema
 from gateways.definitions.places import EVERY_USER, Names, Place
 from gateways.definitions.schema import Table
 from gateways.definitions.state import State
-from plait.backup_protocol import entries
+from plait.wire.backup import entries
 from plait.wire.quotas import USER
 
 _Bodies = Iterator[tuple[Place, Any]]

@@ -25,7 +25,8 @@ from gateways.definitions.plan import Plan
 from gateways.definitions.risks.logins import ROLES
 from gateways.definitions.risks.rights import RuleChange
 from gateways.definitions.state import State
-from plait.backup_protocol.entries import (
+from plait.common.plural import plural
+from plait.wire.backup.entries import (
     BindingEntry,
     IssuerEntry,
     PermissionEntry,
@@ -34,7 +35,6 @@ from plait.backup_protocol.entries import (
     TopicEntry,
     UserEntry,
 )
-from plait.wire.plural import plural
 from plait.wire.queue_arguments import ARGUMENTS
 
 _LIKE_A_LIST_OR_EXPRESSION = re.compile(r"""[\s,;|"'`$^]|^\.\*""")

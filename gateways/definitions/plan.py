@@ -34,7 +34,7 @@ from gateways.definitions.places import Place
 from gateways.definitions.pruning import Ownership, find_unlisted, in_removal_order
 from gateways.definitions.schema import Binding, convert
 from gateways.definitions.state import State
-from plait.backup_protocol.entries import Entry
+from plait.wire.backup.entries import Entry
 from plait.wire.errors import NotFound, PlaitError
 
 Action = Literal["create", "change", "replace", "delete"]

@@ -24,7 +24,7 @@ from gateways.definitions.document import Document
 from gateways.definitions.export import Items
 from gateways.definitions.places import Place
 from gateways.definitions.state import State
-from plait.backup_protocol.entries import Entry, ExchangeEntry, PolicyEntry
+from plait.wire.backup.entries import Entry, ExchangeEntry, PolicyEntry
 from plait.wire.native.requests.exchanges import PREDECLARED
 
 _REMOVAL_ORDER = (

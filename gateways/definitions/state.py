@@ -18,7 +18,7 @@ from gateways.definitions.declarations import Declarations
 from gateways.definitions.places import Names, Place
 from node.broker.admin.previews import with_limits
 from node.broker.auth.access_control import AccessControl
-from plait.backup_protocol.entries import BindingEntry, Entry, QueueEntry
+from plait.wire.backup.entries import BindingEntry, Entry, QueueEntry
 from replication.runtime.environment import Clock
 
 

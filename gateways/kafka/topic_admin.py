@@ -24,8 +24,8 @@ from gateways.kafka.topic_configs import CONFIGS, INTERNAL_CONFIG, TopicConfigs,
 from gateways.kafka.topics import Topics, check_new_name, check_not_internal, read_only_error
 from node.broker import PARTITIONS_MAX, REPLICAS_MAX
 from node.broker.auth.rights import Right
+from plait.common.plural import plural
 from plait.wire.errors import AlreadyExists, NotFound, PlaitError
-from plait.wire.plural import plural
 
 DEFAULT = -1
 """The number of partitions or replicas that asks for the broker's default."""

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from gateways.redis.replies import Reply, encode
 from gateways.redis.stream_ids import format_id
 from node.broker.redis.streams import SEQUENCE_BITS, SEQUENCE_MAX, StreamEntry
-from plait.mapping.redis import NO_HEADERS, to_fields
+from plait.wire.mapping.redis import NO_HEADERS, to_fields
 
 _BODY_ONLY = b"*2\r\n$%d\r\n%b\r\n*2\r\n$4\r\ndata\r\n$%d\r\n%b\r\n"
 """The encoding of [ID, ["data", body]], which is the most common entry."""

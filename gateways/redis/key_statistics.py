@@ -14,7 +14,7 @@ from gateways.redis.session import Request
 from gateways.redis.string_calls import run_now
 from gateways.redis.table import Command, Handlers
 from node.broker.redis.strings import Operation
-from plait.mapping.redis_keys import key_of
+from plait.wire.mapping.redis_keys import key_of
 
 SAMPLED_STRINGS = 1_000
 """A scan's order is that of a hash, so its first page is a fair sample."""

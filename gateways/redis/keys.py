@@ -10,8 +10,8 @@ from gateways.redis.errors import WRONG_TYPE, RedisError
 from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
 from node.broker.redis.strings import Operation
-from plait.mapping.redis_keys import name_of
 from plait.wire.errors import NotFound
+from plait.wire.mapping.redis_keys import name_of
 from replication.runtime.coroutines import move_to_task
 
 T = TypeVar("T")

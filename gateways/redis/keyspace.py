@@ -28,7 +28,7 @@ from gateways.redis.string_calls import run_now, submit
 from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import KeyState, compile_glob
 from node.broker.redis.strings import Operation
-from plait.mapping.redis_keys import key_of
+from plait.wire.mapping.redis_keys import key_of
 
 KEYS_PER_STEP = 1_000
 """Keys handled without yielding to other tasks."""

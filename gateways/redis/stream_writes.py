@@ -32,8 +32,8 @@ from gateways.redis.stream_options import parse_options
 from gateways.redis.table import Command, Handlers, Sharing
 from node.broker import BrokerSession, TopicView
 from node.broker.redis.streams import EXHAUSTED, Append, Trim
-from plait.mapping.redis import to_record
 from plait.wire.errors import NotFound, PlaitError
+from plait.wire.mapping.redis import to_record
 from replication.runtime.promise import Promise
 
 _DIGEST_BYTES = 16

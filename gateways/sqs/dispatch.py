@@ -17,7 +17,7 @@ from gateways.sqs.auth import Authenticator
 from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.query_protocol import Form
 from gateways.sqs.request import TARGET_HEADER, Context, Handler, Handlers, Request, Result
-from plait.mirror_protocol.operations import CLUSTER_HEADER
+from plait.wire.mirror.operations import CLUSTER_HEADER
 from replication.runtime.promise import Promise
 
 _QUEUE_PATH = re.compile(rb"/(?:[a-z0-9-]+\.)?\d{12}/[^/?]")

@@ -14,8 +14,8 @@ from hashlib import sha256
 from gateways.sqs.errors import AwsError
 from gateways.sqs.queue import SqsQueue
 from node.broker.access.session import BrokerSession
-from plait.mapping.sqs import DEDUP_ID, MESSAGE_ID
 from plait.wire.headers import delivery
+from plait.wire.mapping.sqs import DEDUP_ID, MESSAGE_ID
 
 _ID = re.compile("[!-~]{1,128}")
 _TAG_DIGITS = 8

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from gateways.sqs.errors import SNS, SQS, AwsError, invalid_parameter
 from gateways.sqs.request import TRACE_HEADER_BYTES_MAX, Params
-from plait.mapping.sqs import ATTRIBUTE_NAME, DATA_TYPE, FORBIDDEN_CHARACTER, Attribute
+from plait.wire.mapping.sqs import ATTRIBUTE_NAME, DATA_TYPE, FORBIDDEN_CHARACTER, Attribute
 
 ATTRIBUTES_MAX = 10
 DATA_TYPE_CHARACTERS_MAX = 256

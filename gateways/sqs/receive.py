@@ -18,10 +18,10 @@ from gateways.sqs.receipts import Receipt, encode_receipt
 from gateways.sqs.request import Handlers, QueueParams, Request, Result
 from gateways.sqs.topics import check_can_receive
 from node.broker import COUNTED_REQUEST, ReceivedRecords, ReceiveOptions, Settled
-from plait.mapping.sqs import Attribute, Message, attributes_md5, body_md5, format_id, message_of
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import Closed, PlaitError
 from plait.wire.headers.dead_letters import read_deaths
+from plait.wire.mapping.sqs import Attribute, Message, attributes_md5, body_md5, format_id, message_of
 from replication.runtime.promise import Promise
 
 MESSAGES_MAX = 10

@@ -18,8 +18,8 @@ from gateways.sqs.queue import FIFO_SUFFIX, find_queue, list_queues
 from gateways.sqs.redrive_policy import queue_of_arn
 from gateways.sqs.request import Handlers, Params, QueueParams, Request, Result
 from node.broker import NO_QUEUE, TARGET_DELETED, RedriveProgress, RedriveSpec, TaskRecord, through_failover
-from plait.mapping.sqs import MESSAGE_ID
 from plait.wire.errors import InUse
+from plait.wire.mapping.sqs import MESSAGE_ID
 
 SOURCES_MAX = 1_000
 _STATUSES = {"stopping": "CANCELLING", "running": "RUNNING", "stopped": "CANCELLED", "done": "COMPLETED"}

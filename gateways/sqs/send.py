@@ -27,8 +27,8 @@ from gateways.sqs.pending import Pending, on_queue, result_of, when_done
 from gateways.sqs.queue import SqsQueue
 from gateways.sqs.request import Handlers, Params, Request, Result
 from gateways.sqs.topics import check_can_send
-from plait.mapping.sqs import Message, attributes_md5, body_md5, headers_of, size_of
 from plait.wire.headers.delivery import DELAY
+from plait.wire.mapping.sqs import Message, attributes_md5, body_md5, headers_of, size_of
 from replication.runtime.promise import Promise, rejected
 
 BATCH_BYTES_MAX = 1 << 20

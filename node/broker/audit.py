@@ -119,7 +119,7 @@ class AuditLog:
         """Record a request that is allowed and about to run.
 
         `routine=True` marks an application's ordinary work, such as declaring a temporary queue. That is logged
-        only for a logged-in user, and without an outcome. The server's logging (plait/server/logging.py) limits
+        only for a logged-in user, and without an outcome. The server's logging (server/logging.py) limits
         the rate of entries that have this field.
         """
         if fields.pop("routine", False):

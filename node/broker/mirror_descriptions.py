@@ -7,8 +7,8 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
 from node.raft_groups.outages import Outages
-from plait.mirror_protocol.operations import Local
-from plait.mirror_protocol.queue_rules import Binding, Exchange, Policy, QueueRules, VirtualHost
+from plait.wire.mirror.operations import Local
+from plait.wire.mirror.queue_rules import Binding, Exchange, Policy, QueueRules, VirtualHost
 
 
 def describe_local(catalogue: Catalogue, outages: Outages, topic: Topic) -> Local:

@@ -1,4 +1,4 @@
-"""Runs the operations of plait/mirror_protocol/operations.py (`Broker.mirrors`).
+"""Runs the operations of plait/wire/mirror/operations.py (`Broker.mirrors`).
 
 One *run* of a mirror first *claims* each name in the cluster's metadata, and gets an epoch that fences earlier
 runs. A topic that it copies into is *locked* against other publishers until the mirror *finishes*.
@@ -27,11 +27,11 @@ from node.broker.service import BrokerContext, BrokerService, spawned
 from node.metadata.visibility import CatalogueVisibility
 from node.rpc.base import Rpc
 from node.rpc.mirrors import ClaimMirrorRpc, CopyPageRpc, DescribeMirrorRpc, FinishMirrorRpc, PlanReturnRpc
-from plait.backup_protocol.operations import Operation
-from plait.mirror_protocol import operations as ops
-from plait.mirror_protocol.registry import Advance, Change, Claim
+from plait.wire.backup.operations import Operation
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import BadRequest, InUse, Overloaded, PlaitError
+from plait.wire.mirror import operations as ops
+from plait.wire.mirror.registry import Advance, Change, Claim
 from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, rejected
 

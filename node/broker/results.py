@@ -15,7 +15,7 @@ from node.comparison.report import ComparisonStatus
 from node.monitoring.setup import SetupProblem
 from node.raft_groups.leader_moves import LeaderMove
 from node.state.redrive import TaskRecord
-from plait.mirror_protocol.registry import MirrorStatus
+from plait.wire.mirror.registry import MirrorStatus
 
 
 class Stuck(Struct, frozen=True):

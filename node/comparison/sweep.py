@@ -25,7 +25,7 @@ from node.comparison.verdict import GroupHashes, Verdict, judge
 from node.metadata.service import Metadata
 from node.raft_groups.outages import partition_name
 from node.raft_groups.registry import GroupRegistry
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 from plait.wire.errors import NotLeader, PlaitError
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS

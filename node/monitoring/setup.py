@@ -1,6 +1,6 @@
 """Mistakes in the nodes' set-up that only a client or a peer would notice, for the cluster's status.
 
-Each node checks itself (plait/server/self_check.py), and reports a `NodeSetup`. This compares those reports.
+Each node checks itself (server/self_check.py), and reports a `NodeSetup`. This compares those reports.
 """
 
 from __future__ import annotations

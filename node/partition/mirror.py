@@ -30,9 +30,9 @@ from node.records.redis.stream_ids import ID_MAX, SEQUENCE_BITS, Stamp
 from node.state.commands import mirrors, retention
 from node.state.forward_dedup import NO_FORWARD_ID
 from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.mirror_protocol.operations import RECORDS_MAX, MirrorPage, PartitionStatus, PlanStep, used_error
 from plait.wire.batch import assigned
 from plait.wire.errors import BadRequest, InUse
+from plait.wire.mirror.operations import RECORDS_MAX, MirrorPage, PartitionStatus, PlanStep, used_error
 from replication.machine.interface import Proposal
 
 

@@ -75,6 +75,7 @@ from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, SpeculativeProducers
 from node.structures.ranges import Range
+from plait.common.plural import plural
 from plait.wire.batch import BatchHeader, assigned, read_header
 from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import (
@@ -87,7 +88,6 @@ from plait.wire.errors import (
     Overloaded,
     PlaitError,
 )
-from plait.wire.plural import plural
 from replication.machine.interface import Proposal
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, resolved

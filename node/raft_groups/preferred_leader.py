@@ -32,7 +32,7 @@ from cluster.placement.leaders import choose_leader, reason_to_move
 from cluster.placement.reasons import PAUSABLE_FOR_LEADERS, LeaderReason
 from node.raft_groups.controlled_shutdown import choose_successor
 from node.raft_groups.leader_moves import MoveLeader, move_unrecorded
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, ActorScheduler
 from replication.runtime.promise import Promise, resolved

@@ -18,7 +18,7 @@ import trio
 from msgspec import DecodeError, Struct, msgpack
 
 from node.records.entries import KIND_BATCH, batch_of
-from plait.backup_protocol.tiers import Extent, Span, decode_extents
+from plait.wire.backup.tiers import Extent, Span, decode_extents
 from plait.wire.batch.header import assign
 from plait.wire.errors import Unavailable
 from replication.machine.interface import Entry

@@ -7,8 +7,8 @@ import struct
 from msgspec import DecodeError, msgpack
 
 from node.records.entries import batch_of, read_envelope
-from plait.backup_protocol.pages import PAGE_FORMAT, PageBatch, PartitionPage
 from plait.wire import Buffer
+from plait.wire.backup.pages import PAGE_FORMAT, PageBatch, PartitionPage
 from plait.wire.batch.header import checksum, read_header
 from plait.wire.errors import BadRequest, BatchInvalid
 from replication.machine.interface import NewerVersion

@@ -13,11 +13,11 @@ from cluster.model.features import LEVEL_9
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.redis.stream_ids import SEQUENCE_BITS, Stamp
 from node.records.validation import check_batch
-from plait.mirror_protocol.operations import RECORDS_MAX, CopiedBatch, MirrorPage
 from plait.wire import Buffer
 from plait.wire.batch.checks import BATCH_RECORDS_MAX, BatchLimits, validate
 from plait.wire.batch.sparse import with_offsets
 from plait.wire.errors import BatchInvalid
+from plait.wire.mirror.operations import RECORDS_MAX, CopiedBatch, MirrorPage
 from plait.wire.setting_limits import RECORD_BYTES_MAX
 
 _LIMITS = BatchLimits(RECORD_BYTES_MAX, RECORD_BYTES_MAX)

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
-from plait.mapping.sqs import MESSAGE_ID, SENDER
 from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED
 from plait.wire.batch import as_bytes, header_runs, read_headers
 from plait.wire.headers import dead_letters
 from plait.wire.headers.protocols import AMQP_PROPERTIES
 from plait.wire.headers.routing import EXCHANGE
+from plait.wire.mapping.sqs import MESSAGE_ID, SENDER
 from replication.runtime.environment import Buffer
 
 _NAMES = tuple(name.encode() for name in (AMQP_PROPERTIES, SENDER, MESSAGE_ID, EXCHANGE, dead_letters.REASON))

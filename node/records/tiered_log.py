@@ -20,8 +20,8 @@ from msgspec import Struct
 
 from node.records.archive_cache import BLOB_BYTES, LONG_HOLD_MS, SHORT_HOLD_MS, ArchiveCache
 from node.records.archive_downloads import Download, Source
-from plait.backup_protocol.pages import PAGE_BYTES
-from plait.backup_protocol.tiers import Extent, Span, Tier
+from plait.wire.backup.pages import PAGE_BYTES
+from plait.wire.backup.tiers import Extent, Span, Tier
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 

@@ -43,11 +43,11 @@ from node.recovery.replay import (
     replay_partition,
     replay_strings,
 )
-from node.recovery.report import Report, RewoundOffset, TopicReport
 from node.redis_strings.state import StringState
 from node.state.machine import PartitionState
 from node.structures.ranges import Range, extend, subtract
 from plait.wire.errors import BadRequest, StorageDamaged
+from plait.wire.recovery import Report, RewoundOffset, TopicReport
 from replication.machine.interface import run_steps
 from replication.peers.protocol import CLUSTER_ID_LENGTH_MAX, RECOVERED_FROM
 from replication.raft.envelope import wrap

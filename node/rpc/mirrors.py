@@ -12,7 +12,7 @@ from collections.abc import Awaitable
 from node.partition.actor import Partition
 from node.rpc.base import rpc
 from node.rpc.partition_transfer import TransferRpc
-from plait.mirror_protocol.operations import MirrorPage, PartitionStatus, PlanStep
+from plait.wire.mirror.operations import MirrorPage, PartitionStatus, PlanStep
 
 
 @rpc(410, since=9, read_only=True)

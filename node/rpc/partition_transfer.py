@@ -18,7 +18,7 @@ from node.rpc.base import (
     rpc,
 )
 from node.rpc.encodings import HEADER
-from plait.backup_protocol.operations import ImportStatus, PrepareImport, TrimImport
+from plait.wire.backup.operations import ImportStatus, PrepareImport, TrimImport
 from plait.wire.errors import PlaitError
 from replication.peers.channels import Response
 from replication.runtime.environment import Buffer

@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.slow_hosts.delays import CAUSES, Cause, Delays, RecentDelays
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 
 SLOW_SECONDS = 6
 """A host measures its delays once a second. It is slow if a delay was too high in 6 of the last 12 seconds."""

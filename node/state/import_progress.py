@@ -13,7 +13,7 @@ from msgspec.structs import astuple
 
 from node.structures.paged_ranges import PagedRanges
 from node.structures.ranges import Range
-from plait.backup_protocol.operations import Origin
+from plait.wire.backup.operations import Origin
 
 _NOTHING = PagedRanges()
 """Shared by the partitions that import nothing, so `drop` never changes a set in place."""

@@ -64,7 +64,7 @@ from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
 from node.structures.incremental_free import Garbage
 from node.structures.paged_ranges import paged
-from plait.backup_protocol.tiers import NO_TIER, Tier
+from plait.wire.backup.tiers import NO_TIER, Tier
 from plait.wire.batch import read_header
 from replication.machine.interface import Entry, NewerVersion, Range, Steps, gather_steps, run_steps
 from replication.machine.snapshot_encoding import encode_in_steps

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from plait.mirror_protocol.operations import ReturnPlan
+from plait.wire.mirror.operations import ReturnPlan
 
 
 class MirrorState(Struct, frozen=True):

@@ -13,12 +13,12 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from plait.mapping.redis import unpack_redis_fields
 from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table
 from plait.wire.batch import Record
 from plait.wire.errors import BatchInvalid
 from plait.wire.headers import dead_letters, delivery, protocols, routing
+from plait.wire.mapping.redis import unpack_redis_fields
 from plait.wire.queue_arguments import AMQP_PRIORITY
 
 DECODED_BYTES_MAX = 1 << 20

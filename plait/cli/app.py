@@ -9,7 +9,7 @@ from cyclopts import App, CycloptsError, Parameter, UnusedCliTokensError
 
 from plait.cli.commands.serve import run_serve
 from plait.cli.common.contexts import ContextError
-from plait.config import exit_codes
+from plait.common import exit_codes
 from plait.version import __version__
 
 COMPLETE = "__complete"
@@ -83,7 +83,7 @@ COMMANDS = {
     ),
     "import": ("plait.cli.commands.importer:app", "Import another broker's definitions."),
     "mirror": ("plait.cli.commands.mirror:app", "Move live queues and topics from another broker, or back."),
-    "bench": ("plait.bench.command:app", "Run benchmarks on this machine."),
+    "bench": ("plait.cli.commands.bench.single:app", "Run benchmarks on this machine."),
     "context": ("plait.cli.commands.context:app", "Save how to reach clusters."),
     "completion": (
         "plait.cli.completion:completion",

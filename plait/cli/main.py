@@ -12,7 +12,7 @@ from plait.cli.commands.serve import run_serve
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code (plait.config.exit_codes)."""
+    """Run one command and return its exit code (plait.common.exit_codes)."""
     given = list(sys.argv[1:] if arguments is None else arguments)
     if given[:1] == ["serve"]:
         return run_serve(given[1:])

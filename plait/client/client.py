@@ -52,7 +52,7 @@ from plait.client.users import (
     set_default_namespace,
     set_password,
 )
-from plait.password_file import PasswordFile
+from plait.config.password_file import PasswordFile
 from plait.wire.errors import BadRequest, NotFound, SettingInvalid, UnsupportedVersion, WrongKind
 from plait.wire.native.features import FEATURE_AVAILABLE, FEATURE_COMPARE
 from plait.wire.native.requests.core import (

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-from plait.server.startup.removed import empty_if_removed
+from plait.config.removed_marker import empty_if_removed
 from plait.wire.addresses import join_address
 
 ACCOUNT = Path("/run/plait/account")

@@ -8,9 +8,9 @@ import warnings
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from plait.common.plural import plural
 from plait.testing.controls import Controls
 from plait.testing.process import BrokerProcess
-from plait.wire.plural import plural
 
 if TYPE_CHECKING:
     import plait

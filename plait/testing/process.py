@@ -15,7 +15,8 @@ from urllib.parse import quote
 
 import pytest
 
-from plait import broker_process
+from plait.config.data_directory import TESTING_LOGS_VARIABLE
+from plait.testing import broker_process
 
 POLL_S = 0.005
 LISTENERS = ("native", "http", "amqp", "kafka", "sqs", "redis", "rabbitmq_api")
@@ -63,7 +64,7 @@ class BrokerProcess:
         # With gateways such as AMQP on, the default record limit would be higher than a plain broker's 1 MiB.
         flags = ("--testing", "--max-record-bytes=1MiB", *flags)
         program = (sys.executable, "-c", _CHILD, str(os.getpid()))
-        variables = {broker_process.TESTING_LOGS_VARIABLE: str(shared or "")}
+        variables = {TESTING_LOGS_VARIABLE: str(shared or "")}
         self._broker = broker_process.BrokerProcess(folder, flags, variables, program=program)
         self._set_addresses(dict.fromkeys(LISTENERS, "127.0.0.1:0") | dict(addresses))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from plait.config.escaping import escape
+from plait.common.escaping import escape
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from plait.common.plural import plural
 from plait.wire.errors import BadRequest, Unavailable
-from plait.wire.plural import plural
 from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft import leader, quiescence
 from replication.raft.membership import MEMBERS_MAX, Membership, decode_membership

@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 import trio.abc
 from msgspec import Struct
 
-from plait.backup_protocol.tiers import Blob
+from plait.wire.backup.tiers import Blob
 from replication.runtime.turn import Turn
 
 Buffer = bytes | bytearray | memoryview

@@ -11,7 +11,10 @@ WARM_UP_ROUNDS = 2
 ROUNDS = 6
 ROUNDS_MAX = 40
 """On a busy machine, timers fire in most rounds. A path above its cap gets more rounds."""
-OWN_FILES = ("<string>", *(f"{ROOT}/{name}/" for name in ("plait", "gateways", "node", "cluster", "replication")))
+OWN_FILES = (
+    "<string>",
+    *(f"{ROOT}/{name}/" for name in ("plait", "server", "gateways", "node", "cluster", "replication")),
+)
 """The constructors of dataclasses are in `<string>`."""
 PER_RECORD = (":read_varint",) if sys.version_info >= (3, 12) else ()
 """Without the compiled codecs, a thread checks large batches. Its calls are counted only from Python 3.12."""

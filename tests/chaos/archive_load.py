@@ -19,7 +19,7 @@ import trio
 
 import plait
 import plait.blocking
-from plait.broker_process import BrokerProcess
+from plait.testing.broker_process import BrokerProcess
 from tests.chaos.boxes import children
 from tests.chaos.faults import DOWN_S_MAX, Kind
 from tests.chaos.reservations import NotNow
@@ -120,7 +120,7 @@ class ArchiveLoad:
         brokers = [pid for box in fleet.members if box.is_up for pid in (box.pid, *children(box.pid))]
         for pid in (child for each in brokers for child in children(each)):
             with suppress(OSError):
-                if b"plait.archive.child" in await trio.Path(f"/proc/{pid}/cmdline").read_bytes():
+                if b"plait.tools.backup.archive.child" in await trio.Path(f"/proc/{pid}/cmdline").read_bytes():
                     os.kill(pid, signal.SIGKILL)
                     return
         raise NotNow

@@ -21,12 +21,12 @@ from node.partition.actor import Partition
 from node.raft_groups.command_replica import CommandReplica
 from plait.client.client import Client
 from plait.config.settings import parse_address
-from plait.server.shards.count import shard_folder
 from plait.wire.errors import PlaitError
 from replication.machine.interface import gather_steps, run_steps
 from replication.runtime.real import real_environment
 from replication.storage.settings import StorageSettings
 from replication.storage.store import LOCK
+from server.shards.count import shard_folder
 from tests.chaos.boxes import Box
 from tests.chaos.events import Events
 from tests.chaos.fleet import Fleet

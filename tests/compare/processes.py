@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from plait.bench.harness.process_usage import memory_bytes
+from plait.tools.bench.harness.process_usage import memory_bytes
 
 TIMEOUT_S = 180.0
 POLL_S = 0.005

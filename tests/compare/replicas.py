@@ -18,7 +18,7 @@ import trio
 import plait
 import plait.blocking
 from cluster.catalogue.cluster_settings import COMPARE_INTERVAL_S_DEFAULT
-from plait.bench.harness.process_usage import cpu_seconds
+from plait.tools.bench.harness.process_usage import cpu_seconds
 from tests.compat.processes import CURRENT, Broker, Version, extract_release, wait_until
 from tests.compat.three_nodes import three_nodes
 

@@ -95,7 +95,7 @@ def errors() -> dict[str, dict]:
 def syntax_nodes() -> list[ast.Call | ast.Constant]:
     """Return the calls and constants of all source files, whatever the files are named."""
     root = Path(plait.__file__).parents[1]
-    packages = ("plait", "replication", "cluster", "node", "gateways")
+    packages = ("plait", "replication", "cluster", "node", "gateways", "server")
     trees = (ast.parse(path.read_bytes()) for package in packages for path in (root / package).rglob("*.py"))
     return [node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Call | ast.Constant)]
 

@@ -97,7 +97,7 @@ def test_setting_is_read_from_its_flag_variable_and_file_key(release, key, tmp_p
         (["--config", str(file)], {}),
         ([], {"PLAIT_CONFIG": str(file)}),
     ):
-        settings = resolve_name("plait.settings:load")(flags, variables)
+        settings = resolve_name("plait.config.settings:load")(flags, variables)
         assert reduce(getattr, key.split("."), settings) == value
 
 

@@ -19,7 +19,7 @@ import pika
 import pytest
 import redis
 
-from plait.child_process import kill_and_reap
+from plait.common.child_process import kill_and_reap
 from tests.chaos.boxes import free_ports
 
 READY_S = 120.0

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from plait.bench.harness.process_usage import cpu_seconds
+from plait.tools.bench.harness.process_usage import cpu_seconds
 from tests.calls.counted_node import count_calls, take_calls
 from tests.integration.kafka.broker import running
 from tests.integration.redis.broker import RedisBroker

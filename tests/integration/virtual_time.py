@@ -18,8 +18,8 @@ import trio
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node
-from plait.archive.reader import StoredBlobs
 from plait.client.network.environment import ClientEnvironment
+from plait.tools.backup.archive.reader import StoredBlobs
 from tests.integration.simulated_cluster import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment

@@ -8,10 +8,10 @@ from typing import Any, get_args
 from msgspec import Struct
 from msgspec.structs import fields
 
-from plait.archive.format import Checkpoint, Delta
-from plait.backup_directory.files import Manifest
-from plait.backup_protocol.entries import Entry, StringsEntry
-from plait.backup_protocol.pages import PartitionPage
+from plait.tools.backup.archive.format import Checkpoint, Delta
+from plait.tools.backup.directory.files import Manifest
+from plait.wire.backup.entries import Entry, StringsEntry
+from plait.wire.backup.pages import PartitionPage
 from tests.manual.markdown import table
 
 

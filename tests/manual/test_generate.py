@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from plait.backup_protocol.pages import PartitionPage
-from plait.backup_protocol.tiers import Blob
+from plait.wire.backup.pages import PartitionPage
+from plait.wire.backup.tiers import Blob
 from tests.manual import benchmarks, formats, limits, readme
 from tests.manual.generate import outdated_pages
 from tests.manual.markdown import replace_parts

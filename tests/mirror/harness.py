@@ -12,9 +12,9 @@ from contextlib import contextmanager
 import trio
 
 from plait import connect
-from plait.broker_process import BrokerProcess
-from plait.mirror.cluster import PlaitCluster
-from plait.mirror_protocol.operations import ReadGroups
+from plait.testing.broker_process import BrokerProcess
+from plait.tools.mirror.cluster import PlaitCluster
+from plait.wire.mirror.operations import ReadGroups
 from tests.chaos.boxes import free_ports
 from tests.compare.install import ROOT
 from tests.compare.processes import clean_environment

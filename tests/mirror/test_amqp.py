@@ -17,7 +17,7 @@ import pika
 import pytest
 
 from plait.blocking import connect
-from plait.mirror.amqp.link import PREFETCH_MAX
+from plait.tools.mirror.amqp.link import PREFETCH_MAX
 from tests.compare import brokers, install
 from tests.compare.mirror import peak_mib
 from tests.compare.processes import Processes

@@ -22,8 +22,8 @@ from kafka import KafkaAdminClient, OffsetAndMetadata, TopicPartition
 from kafka.admin import OffsetSpec as LocalOffsets
 
 from plait.blocking import connect
-from plait.mirror.group_notes import PLACED, fingerprint
-from plait.mirror_protocol.plans import ANCHORS_MAX
+from plait.tools.mirror.group_notes import PLACED, fingerprint
+from plait.wire.mirror.plans import ANCHORS_MAX
 from tests.chaos.boxes import free_ports
 from tests.compare import brokers
 from tests.compare.processes import Processes

@@ -8,7 +8,9 @@ from pathlib import Path
 import trio
 
 ROOT = Path(__file__).resolve().parents[2]
-SOURCE = tuple(f"{ROOT}/{package}/" for package in ("cluster", "gateways", "node", "plait", "replication"))
+SOURCE = tuple(
+    f"{ROOT}/{package}/" for package in ("cluster", "gateways", "node", "plait", "replication", "server")
+)
 PERIODIC_CHANNELS = ("clock", "delays", "load")
 """Their requests are sent on a timer, so they count as idle frames and not toward a client's request."""
 REQUEST_WINDOW_S = 1

@@ -5,7 +5,7 @@ from collections import Counter
 import trio
 from sortedcontainers import SortedDict
 
-from plait.archive.store import Store
+from plait.tools.backup.archive.store import Store
 
 AFTER_SLASH = chr(ord("/") + 1)
 """A folder's name with this suffix sorts after everything in the folder."""

@@ -40,7 +40,7 @@ BANNED_IMPORTS = {
     "concurrent": "use Environment.tasks.offload",
     "multiprocessing": "use Environment.tasks",
     "subprocess": "the server starts no processes",
-    "signal": "plait/server/lifecycle.py handles signals",
+    "signal": "server/lifecycle.py handles signals",
     "asyncio": "the server runs on trio",
     "pickle": "unpickling can execute code; use cbor2",
 }
@@ -57,7 +57,7 @@ BANNED_CALLS = {
     "exec": "call the code directly",
     "hash": "it varies between runs; use a stable key",
     "id": "it varies between runs; assign explicit ids",
-    "trio.run": "only plait/server/main.py starts a loop",
+    "trio.run": "only server/main.py starts a loop",
     "trio.current_time": "use Environment.clock",
     "trio.sleep": "use Environment.clock.sleep_until",
     "trio.sleep_until": "use Environment.clock.sleep_until",

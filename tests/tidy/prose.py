@@ -10,7 +10,7 @@ Exists = Callable[[str], bool]
 """Tests whether a path or glob exists in the repository."""
 
 FOLDERS = (
-    *("plait", "replication", "cluster", "node", "gateways"),
+    *("plait", "replication", "cluster", "node", "gateways", "server"),
     *("tests", "scripts", "docs", "examples", "deploy", r"\.ci"),
 )
 """Top-level directories by which repository paths are recognized."""

@@ -12,7 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
 """Packages that must do all I/O through `Environment`."""
-PACKAGES = (*SERVER_PACKAGES, "plait")
+PACKAGES = (*SERVER_PACKAGES, "server", "plait")
 
 
 @cache

@@ -3,7 +3,7 @@
 import pytest
 
 from plait.config.settings import Settings, SettingsError
-from plait.server.startup.plan import plan_startup
+from server.startup.plan import plan_startup
 
 
 def test_a_clash_with_the_default_http_port_names_both_flags():

@@ -13,12 +13,12 @@ from gateways.amqp.management.call import Call, Json
 from gateways.common.rabbitmq import accounts
 from gateways.common.rabbitmq.importer import Importer
 from node.broker.auth.permissions import UserPermissions
-from plait.rabbitmq_definitions import (
-    parse_definitions,
-)
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.native.requests.exchanges import PREDECLARED
 from plait.wire.queue_arguments import parse_declaration
+from plait.wire.rabbitmq_definitions import (
+    parse_definitions,
+)
 from replication.runtime.pacing import paced
 
 KINDS_REPORTED_AS_ERRORS = ("login", "topic permission", "parameter")

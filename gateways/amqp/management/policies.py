@@ -7,8 +7,8 @@ from gateways.amqp.management.call import Call, Json, Status, first_or_404, not_
 from gateways.amqp.management.listing import listing
 from gateways.amqp.scope import Scope
 from node.broker import Policy
-from plait.rabbitmq_definitions import OPERATOR_POLICY, VHOST_LIMITS
-from plait.rabbitmq_definitions import Policy as PolicyDefinition
+from plait.wire.rabbitmq_definitions import OPERATOR_POLICY, VHOST_LIMITS
+from plait.wire.rabbitmq_definitions import Policy as PolicyDefinition
 
 
 async def find_all(call: Call, vhost: str | None, operator: bool) -> list[Json]:

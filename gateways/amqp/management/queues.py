@@ -20,9 +20,9 @@ from gateways.amqp.management.listing import lazy_listing, selector
 from gateways.amqp.management.rates import Counts, Figures
 from gateways.amqp.queues import delete_queue, find_or_create, purge_queue
 from node.broker import TopicView
-from plait.rabbitmq_definitions import Resource
 from plait.wire.errors import PlaitError
 from plait.wire.queue_arguments import given_arguments
+from plait.wire.rabbitmq_definitions import Resource
 from replication.runtime.pacing import paced
 
 CURRENT_COUNTS_TIMEOUT_S = 1.0

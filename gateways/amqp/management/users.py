@@ -13,8 +13,8 @@ from gateways.amqp.management.listing import listing
 from gateways.common.rabbitmq import accounts
 from node.broker import Grant
 from node.broker.auth.permissions import UserPermissions
-from plait.rabbitmq_definitions import Permission, User
 from plait.wire.errors import BadRequest, NotFound
+from plait.wire.rabbitmq_definitions import Permission, User
 
 
 class Expressions(Struct):

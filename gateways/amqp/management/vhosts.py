@@ -10,8 +10,8 @@ from gateways.amqp.management import queues
 from gateways.amqp.management.call import ApiError, Call, Json, Status, stored
 from gateways.amqp.management.listing import listing, selector
 from gateways.amqp.management.rates import Figures
-from plait.rabbitmq_definitions import VirtualHost
 from plait.wire.errors import BadRequest
+from plait.wire.rabbitmq_definitions import VirtualHost
 
 
 class Limit(Struct):

@@ -9,9 +9,9 @@ from cluster.auth.patterns import NO_NAME, expression_of, rules_of
 from cluster.auth.users import User as StoredUser
 from cluster.model.features import LEVEL_8
 from node.broker import BrokerSession, Grant
-from plait.rabbitmq_definitions import Permission, User
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import IMPORTED, MECHANISM, SHA_512, parse_imported
+from plait.wire.rabbitmq_definitions import Permission, User
 
 SCRAM = "plait_scram"
 """The `hashing_algorithm` of an exported user whose `password_hash` holds SCRAM verifiers."""

@@ -29,7 +29,7 @@ from gateways.common.rabbitmq.levels import level_of_definitions
 from node.broker import BindingInfo, Broker, BrokerSession, ExchangeInfo, Grant, Policy
 from node.broker.access.virtual_hosts import LIMITS, quotas_of
 from node.broker.admin.previews import Change, Preview
-from plait import rabbitmq_definitions as file
+from plait.wire import rabbitmq_definitions as file
 from plait.wire.errors import FEATURE_LEVEL, AlreadyExists, BadRequest, NotFound, PlaitError, SettingInvalid
 from plait.wire.passwords import import_hash
 from plait.wire.queue_arguments import parse_declaration

@@ -15,7 +15,7 @@ from cluster.model.definition_commands import Bind, DeclareExchange, PutPolicy, 
 from cluster.model.features import FIRST_FEATURE
 from cluster.policies.policy import IMPORTED_KEYS
 from node.broker.access.virtual_hosts import quotas_of
-from plait import rabbitmq_definitions as file
+from plait.wire import rabbitmq_definitions as file
 from plait.wire.errors import PlaitError
 from plait.wire.queue_arguments import parse_declaration
 from plait.wire.quotas import NAMESPACE

@@ -16,7 +16,7 @@ from gateways.definitions.commands.settings import put_group, put_quota, put_use
 from gateways.definitions.export import Items
 from gateways.definitions.places import Place
 from gateways.definitions.state import State
-from plait.backup_protocol import entries
+from plait.wire.backup import entries
 
 
 def remove_item(state: State, place: Place, entry: entries.Entry) -> Iterator[Command]:

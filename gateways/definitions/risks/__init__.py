@@ -29,7 +29,7 @@ from gateways.definitions.risks.rights import changed_rights
 from gateways.definitions.risks.routes import lost_routes
 from gateways.definitions.risks.unused_policies import losses_of_later_queues
 from gateways.definitions.risks.usage import Usage
-from plait.wire.plural import listing
+from plait.common.plural import listing
 
 
 def find_risks(plan: Plan, usage: Usage) -> list[Note]:

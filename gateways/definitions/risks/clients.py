@@ -27,8 +27,8 @@ from gateways.sqs.queue_tags import tags_of
 from gateways.sqs.redrive_policy import REDRIVE_POLICY
 from gateways.sqs.sns.resources import is_same
 from node.broker.overview.declarations import Declared
+from plait.common.plural import plural
 from plait.wire.errors import SettingInvalid
-from plait.wire.plural import plural
 from plait.wire.queue_arguments import declared_arguments, given_arguments
 from plait.wire.quotas import CONNECTIONS, NAMESPACE, QUEUES, STORED_BYTES, USER
 

@@ -19,7 +19,7 @@ from gateways.definitions.places import Note, Place
 from gateways.definitions.plan import Plan
 from node.broker.access.policies import POLICYMAKER
 from node.broker.auth.login import Login
-from plait.wire.plural import listing
+from plait.common.plural import listing
 
 ROLES = (ADMINISTRATOR, IMPERSONATOR, MONITORING, POLICYMAKER)
 """The tags that give rights."""

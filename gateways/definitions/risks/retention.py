@@ -18,7 +18,7 @@ from gateways.definitions.risks.comparison import describe_change, kept_subscrip
 from gateways.definitions.risks.routes import DeadLetterRoutes
 from gateways.definitions.risks.usage import Usage
 from gateways.definitions.state import State
-from plait.wire.plural import plural
+from plait.common.plural import plural
 
 _CONTENTS = {
     "exchanges": "publishes meanwhile",

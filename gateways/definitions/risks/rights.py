@@ -39,7 +39,7 @@ from gateways.definitions.state import State
 from node.broker.access.guard import Guard
 from node.broker.auth.reserved_groups import excluded_readers
 from node.broker.auth.rights import CONFIGURE, Right
-from plait.wire.plural import listing
+from plait.common.plural import listing
 
 NAMES_PER_RULE = 20
 """How many existing names are tried for a rule, besides the sample names."""

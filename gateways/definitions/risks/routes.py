@@ -28,7 +28,7 @@ from gateways.sqs.sns.subscriptions import ATTRIBUTES_SCOPE, SCOPE
 from node.broker.exchanges.dead_letter_router import exchange_owner, reachable_bindings, reachable_exchanges
 from node.broker.exchanges.routing import find_destinations
 from node.broker.exchanges.sns import FILTER, RAW
-from plait.wire.plural import listing
+from plait.common.plural import listing
 
 UNUSED_WORD = "\0"
 """A word for sample routing keys that only a wildcard matches."""

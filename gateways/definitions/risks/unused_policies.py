@@ -19,7 +19,7 @@ from gateways.definitions.plan import Plan
 from gateways.definitions.risks.comparison import describe_change
 from gateways.definitions.risks.retention import shorter_keeping
 from gateways.definitions.state import State
-from plait.backup_protocol.entries import PolicyEntry
+from plait.wire.backup.entries import PolicyEntry
 
 _ROUTES = ("dead-letter-exchange", "dead-letter-routing-key", "dead_letter", "alternate-exchange")
 _KINDS: dict[Target, str] = {"classic": "queues", "quorum": "queues", "stream": "topics", "exchange": "exchanges"}

@@ -11,8 +11,8 @@ from gateways.http.api.call import Call, Json, Params
 from gateways.http.api.lookup import try_detail
 from gateways.http.api.responses import Error
 from node.broker.results import ArchiveStatus
-from plait.backup_protocol.operations import AdvanceRestore, Cluster, DescribeTarget
-from plait.backup_protocol.restores import FullName, RestoreJob, RestoreRequest, RestoreSource
+from plait.wire.backup.operations import AdvanceRestore, Cluster, DescribeTarget
+from plait.wire.backup.restores import FullName, RestoreJob, RestoreRequest, RestoreSource
 
 
 class Archive(Struct, frozen=True):

@@ -30,7 +30,7 @@ from node.broker.exchanges.admin import ListedExchange
 from node.broker.overview.results import ConnectionInfo
 from node.broker.quotas.admin import QuotaInfo
 from node.broker.results import ClusterStatus
-from plait.backup_protocol.restores import RestoreJob, RestoreRequest
+from plait.wire.backup.restores import RestoreJob, RestoreRequest
 
 QUEUE = "queues/{queue}"
 TOPIC = "topics/{topic}"

@@ -37,7 +37,7 @@ def import_definitions(session: Session, request: ImportDefinitions, payload: me
 
 async def _import(session: Session, request: ImportDefinitions, compressed: bytes) -> object:
     from gateways.common.rabbitmq.importer import Importer  # imported here to keep startup fast
-    from plait.rabbitmq_definitions import FILE_BYTES_MAX, parse_definitions
+    from plait.wire.rabbitmq_definitions import FILE_BYTES_MAX, parse_definitions
 
     node = session.node
     admin = session.broker

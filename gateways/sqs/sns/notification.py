@@ -20,7 +20,7 @@ from gateways.sqs.message_checks import AttributeValue, checked_attribute
 from gateways.sqs.queue import FIFO_SUFFIX
 from gateways.sqs.request import Params
 from gateways.sqs.sns.resources import invalid, json_object
-from plait.mapping.sqs import Attribute
+from plait.wire.mapping.sqs import Attribute
 
 SUBJECT = re.compile(r"[^\x00-\x1f\x7f]{1,100}")
 ORDERING_ID = re.compile(r"[!-~]{1,128}")

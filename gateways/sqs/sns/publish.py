@@ -26,10 +26,10 @@ from gateways.sqs.sns.subscriptions import BODY_SCOPE, SCOPE
 from node.broker import through_failover
 from node.broker.access.fanouts import Orphan, Subscriber
 from node.broker.exchanges.sns import FILTER, RAW
-from plait.mapping.sqs import Message, headers_of
+from plait.common.plural import plural
 from plait.wire.batch.builder import Headers
 from plait.wire.errors import NotFound, PlaitError
-from plait.wire.plural import plural
+from plait.wire.mapping.sqs import Message, headers_of
 from replication.runtime.promise import Promise, rejected
 
 MESSAGE_BYTES_DEFAULT = 256 << 10

@@ -12,8 +12,8 @@ import msgspec
 from gateways.sqs.addresses import arn_region
 from gateways.sqs.errors import SNS, AwsError
 from gateways.sqs.request import Params, Request, Result
-from plait.mapping.sqs import format_id
 from plait.wire.errors import NotFound
+from plait.wire.mapping.sqs import format_id
 
 PAGE_SIZE = 100
 T = TypeVar("T")

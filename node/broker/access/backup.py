@@ -12,7 +12,8 @@ from node.broker.audit import AuditedRequest
 from node.broker.backup.entries import BackupEntriesPage, Definitions
 from node.broker.results import ArchiveStatus
 from node.partition.backup.exporter import ExportedPage
-from plait.backup_protocol.operations import (
+from plait.wire import Buffer
+from plait.wire.backup.operations import (
     AdvanceRestore,
     ClaimCheckpoint,
     DescribeTarget,
@@ -23,8 +24,7 @@ from plait.backup_protocol.operations import (
     TakeCut,
     decode_operation,
 )
-from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
-from plait.wire import Buffer
+from plait.wire.backup.restores import RestoreJob, RestoreRequest, RestoreSource
 from replication.runtime.promise import Promise
 
 SECRETS = "password hashes and access keys"

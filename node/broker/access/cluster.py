@@ -23,9 +23,9 @@ from node.broker.auth.permissions import AclEditor, Grant, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
 from node.comparison.report import ComparisonProgress
+from plait.common.plural import plural
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import Salting, import_hash
-from plait.wire.plural import plural
 from replication.runtime.promise import Promise, resolved
 
 _logger = structlog.get_logger("plait.auth")

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from node.broker.access.guard import GuardedService
-from plait.mirror_protocol.operations import CONNECTION_PREFIX, ClaimName, Finish, Update, decode_operation
-from plait.mirror_protocol.registry import RequestFinish
 from plait.wire import Buffer
+from plait.wire.mirror.operations import CONNECTION_PREFIX, ClaimName, Finish, Update, decode_operation
+from plait.wire.mirror.registry import RequestFinish
 from replication.runtime.promise import Promise
 
 

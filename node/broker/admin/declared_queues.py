@@ -21,7 +21,7 @@ from node.broker.service import BrokerContext, BrokerService, spawned
 from node.rpc.partition import IdempotentCommandRpc
 from node.rpc.queues import QueueCountsRpc, WitnessedCountsRpc
 from node.state.commands import usage
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
 from replication.group.witness import witness_of
 from replication.peers.channels import Response

@@ -20,8 +20,8 @@ from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusR
 from node.state.commands import queues, redrive
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import NO_LIMIT, RedriveSpec
+from plait.common.plural import plural
 from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError, partial_purge_error
-from plait.wire.plural import plural
 
 
 class QueueAdmin(BrokerService):

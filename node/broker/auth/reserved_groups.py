@@ -13,7 +13,7 @@ from cluster.auth.acls import resource_of, rules_from_acls
 from cluster.auth.patterns import compile_rules, sample_name, split_rules
 from cluster.auth.users import EVERYONE, NO_PERMISSIONS, Permissions
 from cluster.catalogue.machine import Catalogue
-from plait.wire.plural import listing
+from plait.common.plural import listing
 
 
 def excluded_readers(catalogue: Catalogue, namespace: str, group: str) -> Iterator[str]:

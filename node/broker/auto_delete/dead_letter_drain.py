@@ -25,9 +25,9 @@ from node.partition.dead_letters.shutdown import shut_down_queue
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc
 from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
+from plait.common.plural import plural
 from plait.wire.errors import InUse, PlaitError, Unavailable
-from plait.wire.plural import plural
 from replication.runtime.environment import NS_PER_MS, Tasks
 from replication.runtime.promise import Promise, all_of, spawn
 

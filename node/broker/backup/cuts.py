@@ -28,8 +28,9 @@ from node.broker.backup.entries import check_majority
 from node.broker.backup.local_cuts import LocalCuts, Paused, Report
 from node.broker.service import BrokerContext, BrokerService
 from node.raft_groups.transient_errors import is_transient
-from plait.backoff import Backoff
-from plait.backup_protocol.operations import (
+from plait.common.backoff import Backoff
+from plait.wire import Buffer
+from plait.wire.backup.operations import (
     CountRecords,
     Cut,
     Kind,
@@ -40,8 +41,7 @@ from plait.backup_protocol.operations import (
     TakeCut,
     cut_lost,
 )
-from plait.backup_protocol.tiers import Span
-from plait.wire import Buffer
+from plait.wire.backup.tiers import Span
 from plait.wire.errors import BadRequest, InUse, PlaitError
 from plait.wire.native.requests.backup import MARKER_PREFIX
 from replication.peers.channels import ReceivedResponse, Response

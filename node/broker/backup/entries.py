@@ -25,7 +25,7 @@ from node.metadata.service import Metadata
 from node.rpc.backup import ListOffsetsRpc
 from node.rpc.consumer_groups import CommitOffsetsRpc
 from node.rpc.kafka.consumer_groups import CommitGroupOffsetsRpc
-from plait.backup_protocol.entries import (
+from plait.wire.backup.entries import (
     DeadlineEntry,
     OffsetsEntry,
     QueueEntry,
@@ -35,7 +35,7 @@ from plait.backup_protocol.entries import (
     decode_entry,
     encode_entry,
 )
-from plait.backup_protocol.operations import PutTopic
+from plait.wire.backup.operations import PutTopic
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, Unavailable
 from replication.runtime.promise import Promise
 

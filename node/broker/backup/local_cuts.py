@@ -21,7 +21,7 @@ from cluster.transactions.table import COMMITTING
 from node.broker.backup.states import save_definitions, save_offsets, save_strings
 from node.broker.service import BrokerContext, BrokerService
 from node.partition.backup.saved_state import SavedState, latest_of, with_pinned
-from plait.backup_protocol.operations import (
+from plait.wire.backup.operations import (
     CUT_IDLE_MS,
     Batches,
     CountRecords,
@@ -30,7 +30,7 @@ from plait.backup_protocol.operations import (
     StateChunk,
     cut_lost,
 )
-from plait.backup_protocol.pages import PAGE_BYTES
+from plait.wire.backup.pages import PAGE_BYTES
 from plait.wire.errors import StorageDamaged, Unavailable
 from replication.group.driver import Group
 from replication.machine.interface import Range

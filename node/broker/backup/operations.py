@@ -1,4 +1,4 @@
-"""Runs the operations of plait/backup_protocol/operations.py (`Broker.archive`).
+"""Runs the operations of plait/wire/backup/operations.py (`Broker.archive`).
 
 Rule: a restore may delete only its own markers, and queues or topics that are still loading from the source that
 its request names.
@@ -24,8 +24,8 @@ from node.metadata.visibility import CatalogueVisibility
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.commands import retention
 from node.state.redrive import RedriveSpec
-from plait.backup_protocol import operations as ops
 from plait.wire import Buffer
+from plait.wire.backup import operations as ops
 from plait.wire.errors import InUse, NotFound
 from plait.wire.native.requests.backup import MARKER_PREFIX
 

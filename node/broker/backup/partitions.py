@@ -19,7 +19,7 @@ from node.rpc.partition_transfer import (
     PrepareImportRpc,
     TrimImportRpc,
 )
-from plait.backup_protocol.operations import ImportStatus, PrepareImport, TrimImport
+from plait.wire.backup.operations import ImportStatus, PrepareImport, TrimImport
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import Promise, rejected
 

@@ -9,13 +9,13 @@ from msgspec import UNSET, convert, to_builtins
 
 from cluster.model.features import LEVEL_9
 from node.broker.service import BrokerContext, BrokerService
-from plait.backup_protocol.restores import RestoreJob, RestoreRequest, RestoreSource
+from plait.wire.backup.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError
 from replication.peers.peers import Handler
 from replication.runtime.peer_messages import Message
 
 CHANNEL = "restores"
-"""Peer channel. Only a node with an archive serves it (plait/server/archive.py)."""
+"""Peer channel. Only a node with an archive serves it (server/archive.py)."""
 ASK_MS = 2_000
 
 

@@ -21,7 +21,7 @@ from node.coordinator.offsets import OffsetStore
 from node.coordinator.pending_offsets import StagedOffsets
 from node.partition.backup.saved_state import Committed, SavedState
 from node.redis_strings.replica import StringReplica
-from plait.backup_protocol.entries import StringEntry, encode_entry
+from plait.wire.backup.entries import StringEntry, encode_entry
 from replication.machine.interface import Steps
 
 

@@ -8,7 +8,7 @@ from cluster.catalogue.redis_keys import STRINGS_TOPIC
 from node.broker.service import BrokerService
 from node.coordinator.registry import coordinator_groups
 from node.rpc.redis.copies import CountSyncedRpc, SyncedReplicas
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import NS_PER_MS
 from replication.runtime.pacing import paced

@@ -38,8 +38,8 @@ from node.redis_strings.operations import Value as Value
 from node.redis_strings.operations import first_page as first_page
 from node.rpc.redis.runs import CheckWritableRpc
 from node.rpc.redis.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
-from plait.mapping.redis_keys import NAME_BYTES_MAX
 from plait.wire.errors import BadRequest, InUse, NameInvalid, PlaitError, StaleGeneration
+from plait.wire.mapping.redis_keys import NAME_BYTES_MAX
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.promise import Promise, resolved

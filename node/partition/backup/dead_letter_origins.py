@@ -12,8 +12,8 @@ from dataclasses import astuple, replace
 from node.partition.context import PartitionContext
 from node.records.entries import batch_of
 from node.state.dead_letter_outbox import GROUP_BITS, OUTBOX_PRODUCERS, is_outbox_of_queue, subscription_of
-from plait.backup_protocol.pages import SubscriptionOrigin
 from plait.wire import Buffer
+from plait.wire.backup.pages import SubscriptionOrigin
 from plait.wire.batch.header import HEADER, checksum, read_header
 
 _UNKNOWN_SUBSCRIPTION = OUTBOX_PRODUCERS + (1 << GROUP_BITS)

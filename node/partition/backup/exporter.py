@@ -17,7 +17,7 @@ from msgspec import Struct, msgpack
 from node.partition.backup.replica import TransferReplica
 from node.partition.backup.saved_state import SavedState, save_partition, with_pinned
 from node.partition.context import PartitionContext
-from plait.backup_protocol.pages import PAGE_BYTES, PAGE_FORMAT, PartitionPage
+from plait.wire.backup.pages import PAGE_BYTES, PAGE_FORMAT, PartitionPage
 from plait.wire.errors import NotFound, Overloaded, StorageDamaged
 from replication.machine.interface import Range
 from replication.runtime.environment import NS_PER_MS

@@ -36,9 +36,9 @@ from node.state.import_progress import ImportProgress
 from node.state.machine import PartitionState
 from node.structures.paged_ranges import PagedRanges, paged
 from node.structures.ranges import normalize
-from plait.backup_protocol.operations import IMPORT_COMPLETE, RANGES_MAX, ImportStatus, PrepareImport, TrimImport
-from plait.backup_protocol.pages import PAGE_FORMAT, PageBatch, PartitionPage
 from plait.wire import Buffer
+from plait.wire.backup.operations import IMPORT_COMPLETE, RANGES_MAX, ImportStatus, PrepareImport, TrimImport
+from plait.wire.backup.pages import PAGE_FORMAT, PageBatch, PartitionPage
 from plait.wire.batch.header import assign
 from plait.wire.errors import BadRequest, Overloaded, PlaitError
 from replication.machine.interface import STEP_ITEMS, Proposal, Range, Role, RoleChange, Steps

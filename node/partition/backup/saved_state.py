@@ -25,8 +25,8 @@ from node.records.tiered_log import RecordLog, TieredLog
 from node.state.forward_dedup import NO_FORWARD_ID
 from node.state.machine import PartitionState
 from node.structures.paged_ranges import paged
-from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, PageBatch
-from plait.backup_protocol.tiers import NO_TIER, Tier
+from plait.wire.backup.pages import PAGE_BATCHES, PAGE_BYTES, PageBatch
+from plait.wire.backup.tiers import NO_TIER, Tier
 from plait.wire.batch import read_header
 from plait.wire.errors import StorageDamaged
 from replication.machine.interface import Entry, Range, Steps

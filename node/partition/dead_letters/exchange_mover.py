@@ -42,7 +42,7 @@ from node.state.dead_letter_outbox import (
 )
 from node.state.machine import PartitionState
 from node.state.routed_dead_letters import OutboxEntry, Route
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 from plait.wire.batch import BatchBuilder, Record
 from plait.wire.errors import Overloaded, PlaitError, SequenceOutOfOrder, Unavailable
 from plait.wire.headers.delivery import GROUP

@@ -15,7 +15,7 @@ from node.records.decompress import decode_in_thread, decode_inline
 from node.records.entries import batch_of, read_envelope
 from node.records.tiered_log import RecordLog, TieredLog
 from node.state.machine import PartitionState
-from plait.backup_protocol.tiers import Extent, Span
+from plait.wire.backup.tiers import Extent, Span
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import BatchInvalid
 from replication.machine.interface import Entry, Range

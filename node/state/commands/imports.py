@@ -37,8 +37,8 @@ from node.state.redrive import Redrive
 from node.state.subscriptions import NO_FILTER, QUEUE_SUBSCRIPTION, TopicSubscription
 from node.state.transactions import Transactions
 from node.structures.ranges import normalize, subtract
-from plait.backup_protocol.operations import Origin
-from plait.backup_protocol.tiers import NO_TIER, Tier
+from plait.wire.backup.operations import Origin
+from plait.wire.backup.tiers import NO_TIER, Tier
 from plait.wire.tenants import BY_SQS_GROUP
 from replication.machine.interface import STEP_ITEMS, Range, Steps, gather_steps, run_steps
 

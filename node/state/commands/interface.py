@@ -19,7 +19,7 @@ from node.state.redrive import Redrive
 from node.state.subscriptions import TopicSubscription
 from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
-from plait.backup_protocol.tiers import Tier
+from plait.wire.backup.tiers import Tier
 
 Ranges = Sequence[Sequence[int]]
 """Inclusive offset ranges as they are decoded from the log: [[first, last], ...]."""

@@ -17,8 +17,8 @@ from cluster.model.level_rules import Record
 from node.state.commands.declaration import command
 from node.state.commands.interface import Ranges, State
 from node.state.mirror import MirrorState
-from plait.mirror_protocol.operations import ReturnPlan
-from plait.mirror_protocol.plans import extended
+from plait.wire.mirror.operations import ReturnPlan
+from plait.wire.mirror.plans import extended
 
 
 @command(340, since=9)

@@ -19,7 +19,7 @@ from cluster.model.level_rules import PLAIN, Record
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
 from node.state.compaction import unpack_ranges
-from plait.backup_protocol.tiers import Offer
+from plait.wire.backup.tiers import Offer
 
 
 @command(8, since=0, cost=ENTRY_RANGES_MAX)

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from functools import partial
 
-from plait.backup_directory.files import decode_items
-from plait.backup_protocol.entries import Entry, topics_of
-from plait.backup_protocol.operations import Omitted
 from plait.client.network.connection import Connection
+from plait.tools.backup.directory.files import decode_items
+from plait.wire.backup.entries import Entry, topics_of
+from plait.wire.backup.operations import Omitted
 from plait.wire.errors import BadRequest
 from plait.wire.native.requests.backup import (
     MARKER_PREFIX,

@@ -10,8 +10,13 @@ from pathlib import Path
 from secrets import token_hex
 from typing import BinaryIO
 
-from plait.archive.cut import check_omitted
-from plait.backup_directory.files import (
+from plait.cli.backup.entries import list_definitions, list_pages, unfinished_restore
+from plait.cli.backup.order import sources_first
+from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport
+from plait.client.network.connection import Connection
+from plait.common.progress import Progress
+from plait.tools.backup.archive.cut import check_omitted
+from plait.tools.backup.directory.files import (
     DEFINITIONS,
     FORMAT,
     MESSAGES,
@@ -24,7 +29,8 @@ from plait.backup_directory.files import (
     new_backup,
     write_item,
 )
-from plait.backup_protocol.entries import (
+from plait.version import __version__
+from plait.wire.backup.entries import (
     BindingEntry,
     DeadlineEntry,
     Entry,
@@ -32,13 +38,7 @@ from plait.backup_protocol.entries import (
     SubscriptionEntry,
     TopicEntry,
 )
-from plait.backup_protocol.operations import Omitted
-from plait.cli.backup.entries import list_definitions, list_pages, unfinished_restore
-from plait.cli.backup.order import sources_first
-from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport
-from plait.client.network.connection import Connection
-from plait.progress import Progress
-from plait.version import __version__
+from plait.wire.backup.operations import Omitted
 from plait.wire.errors import InUse, NotFound, OutcomeUnknown, TimedOut, Unavailable
 from plait.wire.native.pinning import PinnedName
 from plait.wire.native.requests.backup import STRINGS_TOPIC, BackupOffsets, BackupStrings

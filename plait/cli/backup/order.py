@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
-from plait.backup_protocol.entries import (
+from plait.wire.backup.entries import (
     BindingEntry,
     Entry,
     ExchangeEntry,

@@ -11,17 +11,8 @@ from cyclopts import Parameter
 from msgspec import to_builtins
 
 from plait import Client
-from plait.archive.archiver import Archiver
-from plait.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
-from plait.archive.location import check_url, is_url, read_key
-from plait.archive.reader import Archive, archives_in
-from plait.archive.relocation import check_destination, copy_archive
-from plait.archive.settings import ArchiveSettings
-from plait.archive.store import Store
-from plait.archive.tasks import for_each
-from plait.backup_directory.create import create_backup
-from plait.backup_protocol.operations import DescribeTarget, ReportArchive
-from plait.cli.backup.command import (
+from plait.cli.backup.older_cluster import copy_older_cluster
+from plait.cli.common.backups import (
     NO_NAMESPACE,
     KeyFile,
     Location,
@@ -34,15 +25,24 @@ from plait.cli.backup.command import (
     run_offline,
     warn,
 )
-from plait.cli.backup.older_cluster import copy_older_cluster
 from plait.cli.common.options import ClusterOptions, Flag, Options, duration_ms
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import usage_error
-from plait.config import exit_codes
+from plait.common import exit_codes
+from plait.common.plural import plural
 from plait.config.paths import expand_home
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
+from plait.tools.backup.archive.location import check_url, is_url, read_key
+from plait.tools.backup.archive.reader import Archive, archives_in
+from plait.tools.backup.archive.relocation import check_destination, copy_archive
+from plait.tools.backup.archive.settings import ArchiveSettings
+from plait.tools.backup.archive.store import Store
+from plait.tools.backup.archive.tasks import for_each
+from plait.tools.backup.directory.create import create_backup
+from plait.wire.backup.operations import DescribeTarget, ReportArchive
 from plait.wire.errors import NotFound
 from plait.wire.native.features import FEATURE_CUTS
-from plait.wire.plural import plural
 
 INTERVAL_MS = 60_000
 INTERVAL_MS_MIN = 100

@@ -15,10 +15,10 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit, format_age, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.warnings import describe_small_cluster
-from plait.config import exit_codes
+from plait.common import exit_codes
+from plait.common.plural import plural
 from plait.config.values import format_size, is_none, parse_seconds, parse_size
 from plait.wire.native.requests.core import ChangeClusterSettings
-from plait.wire.plural import plural
 
 app = App(name="cluster", help="Show cluster status, compare replicas, and view or change cluster-wide settings.")
 

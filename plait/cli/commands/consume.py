@@ -39,7 +39,7 @@ from plait.cli.common.pipes import can_wait_until_read, is_pipe, stop_without_re
 from plait.cli.common.session import usage_error, with_client
 from plait.client.queues.browse import Browsable
 from plait.client.topics.subscription import AUTO_COMMIT_S
-from plait.config import exit_codes
+from plait.common import exit_codes
 
 PREFETCH_RECORDS = 500
 """Maximum number of messages leased at a time."""

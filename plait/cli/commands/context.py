@@ -19,9 +19,9 @@ from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.server import LOGIN_VARIABLES, choose_server
 from plait.client.network.address import TLS_SCHEME, parse_target, redact
 from plait.client.network.tls import tls_context
-from plait.config.exit_codes import print_error
+from plait.common.exit_codes import print_error
+from plait.config.password_file import read_password, read_password_file
 from plait.config.paths import expand_home
-from plait.password_file import read_password, read_password_file
 from plait.wire.addresses import join_address
 
 app = App(name="context", help="Save how to reach clusters, and choose one.")

@@ -18,7 +18,6 @@ from cyclopts import Parameter
 from msgspec import msgpack, to_builtins
 
 from plait import Client, NotFound
-from plait.archive.tasks import for_each
 from plait.cli.common.definitions_file import DefinitionsFile, to_yaml
 from plait.cli.common.dry_run import check_supported
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
@@ -27,13 +26,14 @@ from plait.cli.common.server import choose_server
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.network.connection import LONG_REQUEST_S
 from plait.client.users import hash_for_user
-from plait.config import exit_codes
-from plait.config.exit_codes import print_error
+from plait.common import exit_codes
+from plait.common.exit_codes import print_error
+from plait.common.plural import plural
 from plait.config.paths import expand_home
+from plait.tools.backup.archive.tasks import for_each
 from plait.wire.native.declaration import Request
 from plait.wire.native.requests.definitions import DOCUMENT_BYTES_MAX, ApplyDefinitions, ExportDefinitions
 from plait.wire.native.responses import Ok
-from plait.wire.plural import plural
 
 ERRORS_SHOWN = 20
 HASHES_IN_FLIGHT = 8

@@ -17,7 +17,7 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, Pairs, pars
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.exchange import ExchangeType
-from plait.wire.plural import plural
+from plait.common.plural import plural
 
 app = App(name="exchange", help="Manage exchanges and their bindings, and publish to them.")
 

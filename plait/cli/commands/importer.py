@@ -14,11 +14,11 @@ from plait.cli.common.dry_run import DryRun, long_request, print_preview
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
-from plait.config import exit_codes
+from plait.common import exit_codes
+from plait.common.plural import plural
 from plait.config.paths import expand_home
-from plait.rabbitmq_definitions import parse_definitions
 from plait.wire.native.requests.definitions import ImportDefinitions
-from plait.wire.plural import plural
+from plait.wire.rabbitmq_definitions import parse_definitions
 
 app = App(name="import", help="Import another broker's definitions.")
 

@@ -13,7 +13,7 @@ from plait import BadRequest, Client, PlaitError
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
-from plait.config.exit_codes import print_error
+from plait.common.exit_codes import print_error
 from plait.config.paths import expand_home
 
 KEYS_BYTES_MAX = 1 << 20

@@ -23,23 +23,23 @@ from plait.cli.common.options import DEFAULT_OPTIONS, IN_SECONDS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.server import Server, choose_server
 from plait.cli.common.session import interrupting_signals, open_client, usage_error, with_client
-from plait.config import exit_codes
-from plait.config.allocator import reuse_large_buffers
+from plait.common import exit_codes
+from plait.common.allocator import reuse_large_buffers
+from plait.common.plural import plural
+from plait.config.password_file import read_password_file, space_warning
 from plait.config.paths import expand_home
-from plait.mirror import finish_request, inspection
-from plait.mirror.cluster import PlaitCluster
-from plait.mirror.context import Job
-from plait.mirror.endpoint import Endpoint, parse_endpoint
-from plait.mirror.engine import run_mirror
-from plait.mirror.grouping import group_by_text
-from plait.mirror.kafka.settings import read_properties
-from plait.mirror.link import MirrorError
-from plait.mirror.reporter import BLOCKED, STOPPED, Reporter
-from plait.mirror_protocol.operations import Listing, ListMirrors
-from plait.mirror_protocol.registry import Direction, Mirrored
-from plait.password_file import read_password_file, space_warning
+from plait.tools.mirror import finish_request, inspection
+from plait.tools.mirror.cluster import PlaitCluster
+from plait.tools.mirror.context import Job
+from plait.tools.mirror.endpoint import Endpoint, parse_endpoint
+from plait.tools.mirror.engine import run_mirror
+from plait.tools.mirror.grouping import group_by_text
+from plait.tools.mirror.kafka.settings import read_properties
+from plait.tools.mirror.link import MirrorError
+from plait.tools.mirror.reporter import BLOCKED, STOPPED, Reporter
 from plait.wire.errors import BadRequest, PlaitError
-from plait.wire.plural import plural
+from plait.wire.mirror.operations import Listing, ListMirrors
+from plait.wire.mirror.registry import Direction, Mirrored
 
 app = App(name="mirror", help="Move live queues and topics from another broker, or back.")
 

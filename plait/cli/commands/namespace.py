@@ -9,7 +9,7 @@ from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected
-from plait.config.escaping import escape
+from plait.common.escaping import escape
 from plait.wire.native.requests.permissions import DeleteNamespace
 
 app = App(name="namespace", help="Manage the namespaces in which users get permissions.")

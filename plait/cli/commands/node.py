@@ -12,8 +12,8 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit
 from plait.cli.common.session import connected
 from plait.cli.common.warnings import FAILOVER_NODES, describe_small_cluster
-from plait.config.exit_codes import print_error
-from plait.wire.plural import plural
+from plait.common.exit_codes import print_error
+from plait.common.plural import plural
 
 app = App(name="node", help="Drain, reactivate and remove nodes.")
 

@@ -12,7 +12,7 @@ from plait.cli.common.dry_run import try_request
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
-from plait.config.exit_codes import print_error
+from plait.common.exit_codes import print_error
 from plait.wire.errors import BadRequest, UnsupportedVersion
 from plait.wire.native.declaration import Request
 from plait.wire.native.requests.permissions import ChangeRights, RevokePermissions

@@ -30,9 +30,9 @@ from plait.client.messages.types import encode_message
 from plait.client.messages.values import Value
 from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules
+from plait.common.plural import plural
+from plait.common.progress import Progress
 from plait.config.paths import expand_home
-from plait.progress import Progress
-from plait.wire.plural import plural
 
 STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20

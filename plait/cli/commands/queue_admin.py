@@ -17,10 +17,10 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Flag, HiddenAlias, Options
 from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
 from plait.client.queues.admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
-from plait.config import exit_codes
-from plait.config.escaping import escape
-from plait.progress import Progress
-from plait.wire.plural import plural
+from plait.common import exit_codes
+from plait.common.escaping import escape
+from plait.common.plural import plural
+from plait.common.progress import Progress
 
 NO_ORIGIN = "not dead-lettered, so the origin is unknown; pass --to QUEUE"
 

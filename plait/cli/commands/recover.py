@@ -7,20 +7,19 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 from cyclopts import Parameter
 from msgspec import to_builtins
 
+from plait import launcher
 from plait.cli.common.options import Flag
 from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.session import confirm
-from plait.config import exit_codes
-from plait.config.platforms import unsupported_platform
-from plait.progress import Progress
-
-if TYPE_CHECKING:
-    from plait.server.recover import Outcome, Report, TopicReport
+from plait.common import exit_codes
+from plait.common.platforms import unsupported_platform
+from plait.common.progress import Progress
+from plait.wire.recovery import Outcome, RecoveryFailed, Report, TopicReport
 
 DAMAGE_LINES_MAX = 20
 """Damage listed before the rest is summarized. --json lists all."""
@@ -55,8 +54,6 @@ def recover(
     if problem := unsupported_platform():
         exit_codes.print_error(problem)
         return exit_codes.FAILED
-    import plait.server.recover  # only after the platform check
-
     refusal: int | None = None  # the exit code, if the operator does not confirm
 
     def show_and_confirm(report: Report) -> bool:
@@ -72,10 +69,10 @@ def recover(
         return refusal is None
 
     try:
-        outcome = plait.server.recover.recover(
+        outcome = launcher.recover(
             data, merge or [], dry_run, show_and_confirm, _progress, check_peers=not skip_peer_check
         )
-    except plait.server.recover.RecoveryFailed as error:
+    except RecoveryFailed as error:
         exit_codes.print_error(str(error))
         return exit_codes.FAILED
     if refusal is not None:

@@ -19,11 +19,11 @@ from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.client.settings import broker_logger, dead_letter_logger, log_warnings
-from plait.config.exit_codes import print_error
+from plait.common.exit_codes import print_error
+from plait.common.plural import plural
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
 from plait.wire.errors import PlaitError
 from plait.wire.native.requests.core import Change
-from plait.wire.plural import plural
 from plait.wire.queue_arguments import given_arguments, inexact_settings
 
 dead_letter_logger.addHandler(logging.NullHandler())  # the CLI prints its own warning

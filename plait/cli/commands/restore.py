@@ -12,14 +12,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from plait import Client
-from plait.archive.errors import BackupInvalid, StoreFailed, abridged
-from plait.archive.location import check_url, is_url, read_key
-from plait.archive.reader import archives_in, only_one
-from plait.archive.store import Store
-from plait.backup_directory.files import Manifest, decode_entries
-from plait.backup_protocol.operations import DescribeTarget
-from plait.backup_protocol.restores import TIME_MS_MAX
-from plait.cli.backup.command import (
+from plait.cli.common.backups import (
     NO_NAMESPACE,
     KeyFile,
     Location,
@@ -34,15 +27,20 @@ from plait.cli.backup.command import (
 from plait.cli.common.options import ClusterOptions, Flag, Options, parse_age_ms
 from plait.cli.common.output import emit, print_line, print_table
 from plait.cli.common.session import report_error, usage_error
-from plait.config import exit_codes
+from plait.common import exit_codes
 from plait.config.paths import expand_home
-from plait.restore import standby
-from plait.restore.choice import When, choose_archive, choose_checkpoint
-from plait.restore.loader import advance
-from plait.restore.names import matching, select
-from plait.restore.record_limit import first_unmet, needed_limits
-from plait.restore.restore import Restore
-from plait.restore.run import (
+from plait.tools.backup.archive.errors import BackupInvalid, StoreFailed, abridged
+from plait.tools.backup.archive.location import check_url, is_url, read_key
+from plait.tools.backup.archive.reader import archives_in, only_one
+from plait.tools.backup.archive.store import Store
+from plait.tools.backup.directory.files import Manifest, decode_entries
+from plait.tools.backup.restore import standby
+from plait.tools.backup.restore.choice import When, choose_archive, choose_checkpoint
+from plait.tools.backup.restore.loader import advance
+from plait.tools.backup.restore.names import matching, select
+from plait.tools.backup.restore.record_limit import first_unmet, needed_limits
+from plait.tools.backup.restore.restore import Restore
+from plait.tools.backup.restore.run import (
     Selection,
     describe_target,
     explaining_failure,
@@ -51,7 +49,9 @@ from plait.restore.run import (
     restore_backup,
     restore_checkpoint,
 )
-from plait.restore.sources import ArchivedBackup, Backup, DirectoryBackup
+from plait.tools.backup.restore.sources import ArchivedBackup, Backup, DirectoryBackup
+from plait.wire.backup.operations import DescribeTarget
+from plait.wire.backup.restores import TIME_MS_MAX
 from plait.wire.errors import NotFound
 
 

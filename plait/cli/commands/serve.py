@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
-from plait.config import exit_codes
-from plait.config.platforms import unsupported_platform
+from plait import launcher
+from plait.common import exit_codes
+from plait.common.platforms import unsupported_platform
 from plait.config.settings import SettingsError, help_text, load
 
 
@@ -26,6 +27,4 @@ def run_serve(arguments: Sequence[str]) -> int:
     except SettingsError as error:
         exit_codes.print_error(str(error))
         return exit_codes.USAGE
-    from plait.server.main import serve
-
-    return serve(settings)
+    return launcher.serve(settings)

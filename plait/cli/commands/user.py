@@ -15,9 +15,9 @@ from plait.cli.commands.permissions import grant, print_users, revoke, set_names
 from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, Options
 from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import connected, usage_error, with_client
-from plait.config.exit_codes import print_error
+from plait.common.exit_codes import print_error
+from plait.config.password_file import read_password, read_password_file, space_warning
 from plait.config.paths import expand_home
-from plait.password_file import read_password, read_password_file, space_warning
 
 app = App(name="user", help="Manage users and their permissions.")
 app.command(grant)

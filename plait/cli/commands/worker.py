@@ -15,7 +15,7 @@ from plait import PlaitError, SettingInvalid, Worker
 from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Options
 from plait.cli.common.server import choose_server
 from plait.cli.common.session import usage_error
-from plait.config import exit_codes
+from plait.common import exit_codes
 from plait.worker.app import DRAIN_TIMEOUT_S
 from plait.worker.logs import log_to_stderr
 

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from plait.cli.common.output import format_age, print_line
-from plait.progress import Progress
-from plait.wire.plural import plural
+from plait.common.plural import plural
+from plait.common.progress import Progress
 
 LINE_INTERVAL_S = 5.0
 """How often the progress is printed if stderr is not a terminal."""

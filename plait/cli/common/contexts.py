@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from plait.config.exit_codes import print_error
+from plait.common.exit_codes import print_error
 
 
 class ContextError(Exception):

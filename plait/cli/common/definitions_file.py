@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from plait.config.exit_codes import print_error
-from plait.password_file import read_password_file, space_warning
+from plait.common.exit_codes import print_error
+from plait.config.password_file import read_password_file, space_warning
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import hash_password
 

@@ -11,13 +11,13 @@ from plait import Client
 from plait.cli.common.options import Flag, Options
 from plait.cli.common.output import print_json, print_table
 from plait.client.network.connection import LONG_REQUEST_S
+from plait.common.plural import plural
 from plait.wire.errors import UnsupportedVersion
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_DEFINITIONS
 from plait.wire.native.frames import encode_plain
 from plait.wire.native.requests.definitions import PreviewRequest
 from plait.wire.native.responses import Described
-from plait.wire.plural import plural
 
 DryRun = Annotated[
     Flag, Parameter(help="Change nothing. List the affected queues and the messages that would go.")

@@ -17,8 +17,8 @@ import msgspec
 import trio
 
 from plait import Leased, Message, PeekedMessage, Received
-from plait.config.escaping import escape_json
-from plait.config.exit_codes import print_error
+from plait.common.escaping import escape_json
+from plait.common.exit_codes import print_error
 from plait.config.values import UTF16_MARKS
 from plait.wire.batch.builder import check_timestamp
 

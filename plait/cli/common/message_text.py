@@ -10,7 +10,7 @@ from itertools import accumulate
 import msgspec
 
 from plait.browsing.fields import Field, Fields, decode_fields, format_time
-from plait.config.escaping import escape, escape_bytes
+from plait.common.escaping import escape, escape_bytes
 from plait.wire.batch import Record
 from plait.wire.headers.dead_letters import shorten_error
 

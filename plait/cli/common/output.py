@@ -13,7 +13,7 @@ from typing import Any, TextIO
 import msgspec
 
 from plait.cli.common.options import Options
-from plait.config.escaping import escape, escape_json
+from plait.common.escaping import escape, escape_json
 
 RIGHT = "right"
 LEFT = "left"

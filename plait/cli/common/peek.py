@@ -30,8 +30,8 @@ from plait.cli.common.pipes import stop_without_reader
 from plait.cli.common.session import usage_error, with_client
 from plait.cli.common.warnings import warn_left_out
 from plait.client.queues.browse import Browsable, State
-from plait.progress import Progress
-from plait.wire.plural import plural
+from plait.common.plural import plural
+from plait.common.progress import Progress
 
 OpenSource = Callable[[Client], Awaitable[Browsable | Topic]]
 DEFAULT_LIMIT = 20

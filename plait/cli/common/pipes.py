@@ -15,7 +15,7 @@ from typing import Any, TextIO
 
 import trio
 
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 
 QUICK_CHECKS = 200
 """How often the pipe is checked without a pause. A waiting reader takes a line within that time."""

@@ -13,7 +13,7 @@ from typing import Any
 from plait.cli.common.contexts import Context, ContextError, load_contexts
 from plait.cli.common.options import DEFAULT_SERVER, Options
 from plait.client.network.tokens import token_in_file
-from plait.password_file import PasswordFile
+from plait.config.password_file import PasswordFile
 
 LOGIN_VARIABLES = ("PLAIT_USER", "PLAIT_TOKEN", "PLAIT_TOKEN_FILE")
 

@@ -17,8 +17,8 @@ from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
 from plait.cli.common.server import Server, choose_server
 from plait.client.network.address import redact
-from plait.config import exit_codes
-from plait.config.escaping import escape
+from plait.common import exit_codes
+from plait.common.escaping import escape
 
 CLIENT_NAME = "plait command line"
 P = ParamSpec("P")

@@ -10,8 +10,8 @@ from typing import Any
 import trio
 
 from plait import Client, Description, PlaitError, Topic
-from plait.config.exit_codes import print_error
-from plait.wire.plural import plural
+from plait.common.exit_codes import print_error
+from plait.common.plural import plural
 
 FAILOVER_NODES = 3
 """The fewest nodes that survive the loss of one."""

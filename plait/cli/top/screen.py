@@ -17,8 +17,8 @@ from rich.text import Text
 from plait.cli.common.output import format_cell
 from plait.cli.common.stuck import is_stuck
 from plait.cli.top.figures import SORT_FIELDS, Figures, Row, Selection, cells, totals, whole
-from plait.config.escaping import escape
-from plait.wire.plural import plural
+from plait.common.escaping import escape
+from plait.common.plural import plural
 
 COLUMNS = ("name", "kind", "in/s", "out/s", "backlog", "leased", "consumers", "oldest", "status")
 DROPPED_FIRST = ("leased", "kind", "oldest", "consumers", "in/s", "out/s", "status")

@@ -18,9 +18,9 @@ from collections import Counter
 from collections.abc import Sequence
 from random import Random
 
-from plait.backoff import Backoff
 from plait.client.network.address import parse_addresses
 from plait.client.runtime.backoff import JitteredBackoff
+from plait.common.backoff import Backoff
 from plait.wire.errors import BadRequest, NotLeader, TlsFailed
 
 NO_LEADER_S = 1.0

@@ -14,8 +14,8 @@ import anyio
 
 from plait.client.network.address import Credentials
 from plait.client.network.tokens import Token, TokenLogin, token_from_environment
+from plait.config.password_file import PasswordFile, surprise_in
 from plait.config.paths import expand_home
-from plait.password_file import PasswordFile, surprise_in
 from plait.wire.errors import AuthenticationFailed, BadRequest
 from plait.wire.passwords import ITERATIONS_MAX, MECHANISM, Keys, derive_keys, normalize, spellings
 

@@ -35,6 +35,7 @@ from plait.client.publishing.leaders import LeaderPool
 from plait.client.publishing.record_rules import RecordRules
 from plait.client.publishing.sequencer import Batch, Outcome, Sequencer
 from plait.client.runtime.future import Future
+from plait.common.plural import plural
 from plait.wire import Buffer
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
 from plait.wire.batch.builder import check_timestamp
@@ -47,7 +48,6 @@ from plait.wire.native.features import FEATURE_WAIT
 from plait.wire.native.requests.core import NewProducer, Publish
 from plait.wire.native.responses import Ok, ProducerCreated, Published, read_result
 from plait.wire.partitioning import partition_for_key, partitioning_key
-from plait.wire.plural import plural
 
 UNAVAILABLE_REFRESH_S = 5.0
 """Interval between checks whether the partitions that keyless records avoid are back."""

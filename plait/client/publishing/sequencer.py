@@ -19,9 +19,9 @@ from dataclasses import dataclass
 
 from fastcrc import crc32
 
+from plait.common.plural import plural
 from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, TimedOut, cause_of
 from plait.wire.native.responses import Published
-from plait.wire.plural import plural
 from plait.wire.quotas import quota_of
 
 BATCHES_IN_FLIGHT_MAX = 5

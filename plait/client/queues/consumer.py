@@ -40,6 +40,7 @@ from plait.client.runtime.backoff import JitteredBackoff
 from plait.client.runtime.durations import Duration, seconds
 from plait.client.runtime.event_loop import Event, is_orderly, new_event
 from plait.client.runtime.future import Future
+from plait.common.plural import plural
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.errors import InUse, LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
 from plait.wire.headers.dead_letters import FEATURE_ERROR
@@ -47,7 +48,6 @@ from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_SEEN
 from plait.wire.native.requests.core import Cancel, Consume, Ping, Settle
 from plait.wire.native.responses import Deliver, Ok, Settled, read_result
-from plait.wire.plural import plural
 
 PREFETCH_RECORDS = 100
 """Default limit on a consumer's unacknowledged messages."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from plait.backoff import Backoff
+from plait.common.backoff import Backoff
 
 BACKOFF_FIRST_S = 0.02
 """Maximum delay before the first retry."""

@@ -16,7 +16,7 @@ from botocore.credentials import CredentialProvider, Credentials
 
 import plait
 from gateways.kafka.schemas.sasl import SASL_AUTHENTICATE, SASL_HANDSHAKE
-from plait.password_file import PasswordFile, read_password_file
+from plait.config.password_file import PasswordFile, read_password_file
 from tests.chaos.access import Access
 from tests.chaos.raw_kafka import exchange
 

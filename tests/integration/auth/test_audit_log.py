@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 import plait
 from plait.cli import app
 from plait.config.settings import Settings
-from plait.server.console import warn_if_open
+from server.console import warn_if_open
 from tests.integration.auth.identity import Site, running_site
 from tests.integration.auth.logins import ADMIN, SECRET, assert_no_secret
 from tests.integration.kafka.broker import running

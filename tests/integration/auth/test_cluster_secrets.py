@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 import plait
-from plait.child_process import kill_and_reap
+from plait.common.child_process import kill_and_reap
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
 from tests.integration.kafka.broker import running_cluster
 

@@ -6,7 +6,7 @@ import pytest
 
 import plait.blocking
 from plait.client.network import connection
-from plait.password_file import read_password_file
+from plait.config.password_file import read_password_file
 from plait.wire.errors import AuthenticationFailed
 from tests.compat.processes import wait_until
 from tests.integration.secured import running

@@ -17,8 +17,8 @@ import plait
 import plait.blocking
 from plait.config.settings import Settings, fields, load
 from plait.kubernetes.prepare import prepare
-from plait.server.startup.certificates import client_certificate
-from plait.server.startup.plan import plan_startup
+from server.startup.certificates import client_certificate
+from server.startup.plan import plan_startup
 from tests.compat.processes import wait_until
 from tests.integration.brokers import ROOT, page
 from tests.integration.clusters import free_port

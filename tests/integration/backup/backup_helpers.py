@@ -6,7 +6,7 @@ import re
 from itertools import count
 from urllib.request import urlopen
 
-from plait.backup_protocol.operations import Cluster
+from plait.wire.backup.operations import Cluster
 from tests.integration.amqp.broker import ROOT
 
 FIXTURE = ROOT / "tests/compat/fixtures/backup-1"

@@ -4,11 +4,11 @@ from random import Random
 
 import trio
 
-from plait.archive.archiver import Archiver
-from plait.archive.reader import archives_in
-from plait.archive.settings import ArchiveSettings
-from plait.cli.backup.command import cluster_of
-from plait.restore.sources import ArchivedBackup
+from plait.cli.common.backups import cluster_of
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.reader import archives_in
+from plait.tools.backup.archive.settings import ArchiveSettings
+from plait.tools.backup.restore.sources import ArchivedBackup
 from tests.sim.object_store import Objects, SimStore
 
 KEEP_S = 10

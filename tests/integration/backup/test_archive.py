@@ -16,7 +16,7 @@ import pytest
 
 import plait
 from node.monitoring.collector import SCRAPE_INTERVAL_MS
-from plait.backup_protocol.operations import PutPage, PutTopic
+from plait.wire.backup.operations import PutPage, PutTopic
 from plait.wire.errors import StorageFull
 from tests.integration.amqp.broker import ROOT, wait_until
 from tests.integration.auth.logins import ADMIN, password_flags

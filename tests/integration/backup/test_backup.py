@@ -8,11 +8,11 @@ import stat
 
 import pytest
 
-from plait.backup_directory.files import CHECKSUMS, FILES, MANIFEST, MESSAGES
-from plait.backup_protocol.entries import BindingEntry, QueueEntry, SubscriptionEntry, TopicEntry
-from plait.backup_protocol.operations import PutPage, ReadBatches, ReadState
 from plait.cli.backup import older_cluster
 from plait.cli.backup.order import sources_first
+from plait.tools.backup.directory.files import CHECKSUMS, FILES, MANIFEST, MESSAGES
+from plait.wire.backup.entries import BindingEntry, QueueEntry, SubscriptionEntry, TopicEntry
+from plait.wire.backup.operations import PutPage, ReadBatches, ReadState
 from plait.wire.errors import StorageFull
 from tests.integration.amqp.broker import wait_until
 from tests.integration.backup import scenario
@@ -99,7 +99,7 @@ def test_copy_of_an_older_cluster_is_complete(tmp_path, cli, monkeypatch):
 @pytest.mark.parametrize("name", [*FILES, CHECKSUMS])
 @pytest.mark.parametrize("damage", ["flip", "truncate", "delete"])
 def test_damaged_backup_is_refused_before_connecting(tmp_path, cli, monkeypatch, name, damage):
-    monkeypatch.delattr("plait.cli.backup.command.with_client")
+    monkeypatch.delattr("plait.cli.common.backups.with_client")
     path = shutil.copytree(FIXTURE, tmp_path / "copy") / name
     data = bytearray(path.read_bytes())
     data[len(data) // 2] ^= 1

@@ -12,10 +12,17 @@ import trio
 from confluent_kafka import TopicPartition
 
 import plait
-from plait.backup_directory import create
-from plait.backup_directory.files import CHECKSUMS, MANIFEST, OFFSETS, BackupInvalid, new_backup, read_entries
-from plait.backup_protocol.operations import PrepareImport, PutTopic
-from plait.restore.loader import Loader
+from plait.tools.backup.directory import create
+from plait.tools.backup.directory.files import (
+    CHECKSUMS,
+    MANIFEST,
+    OFFSETS,
+    BackupInvalid,
+    new_backup,
+    read_entries,
+)
+from plait.tools.backup.restore.loader import Loader
+from plait.wire.backup.operations import PrepareImport, PutTopic
 from tests.integration.amqp.broker import wait_until
 from tests.integration.backup.backup_helpers import FIXTURE, before_call, before_operation
 from tests.integration.backup.scenario import Node, running_nodes

@@ -5,14 +5,14 @@ from copy import deepcopy
 import pytest
 import trio
 
-from plait.archive.archiver import Archiver
-from plait.archive.errors import BackupInvalid, WrongHistory
-from plait.archive.holds import Hold, store_hold
-from plait.archive.reader import Archive
-from plait.archive.relocation import check_destination, copy_archive
-from plait.archive.settings import ArchiveSettings
-from plait.archive.writer import Writer
-from plait.backup_protocol.operations import ConfirmCheckpoint
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.errors import BackupInvalid, WrongHistory
+from plait.tools.backup.archive.holds import Hold, store_hold
+from plait.tools.backup.archive.reader import Archive
+from plait.tools.backup.archive.relocation import check_destination, copy_archive
+from plait.tools.backup.archive.settings import ArchiveSettings
+from plait.tools.backup.archive.writer import Writer
+from plait.wire.backup.operations import ConfirmCheckpoint
 from tests.integration.backup.simulated_archive import KEEP_S, Site
 from tests.integration.backup.test_tier_upkeep import read, settled_bytes, tiered
 from tests.integration.backup.two_sites import of_kind, one_site

@@ -3,11 +3,11 @@
 import pytest
 import trio
 
-from plait.archive.copier import SMALL_EXTENTS_MAX
-from plait.archive.cut import open_cut
-from plait.archive.errors import BackupInvalid, Fenced, StoreFailed
-from plait.backup_protocol.operations import CUT_IDLE_MS, ReadBatches, ReadState, TakeCut
-from plait.cli.backup.command import cluster_of
+from plait.cli.common.backups import cluster_of
+from plait.tools.backup.archive.copier import SMALL_EXTENTS_MAX
+from plait.tools.backup.archive.cut import open_cut
+from plait.tools.backup.archive.errors import BackupInvalid, Fenced, StoreFailed
+from plait.wire.backup.operations import CUT_IDLE_MS, ReadBatches, ReadState, TakeCut
 from plait.wire.errors import NotFound
 from tests.integration.backup.simulated_archive import KEEP_S, Site
 from tests.integration.virtual_time import in_virtual_time

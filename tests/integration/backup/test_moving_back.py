@@ -5,8 +5,8 @@ import pytest
 import trio
 from confluent_kafka import Producer
 
-from plait.backup_protocol.operations import DescribeTarget
-from plait.restore.restore import Restore
+from plait.tools.backup.restore.restore import Restore
+from plait.wire.backup.operations import DescribeTarget
 from tests.integration.backup.scenario import running_nodes
 from tests.integration.backup.simulated_archive import Site
 from tests.integration.virtual_time import in_virtual_time

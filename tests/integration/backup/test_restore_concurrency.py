@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
-from plait.backup_directory.files import Section
-from plait.restore import loader
+from plait.tools.backup.directory.files import Section
+from plait.tools.backup.restore import loader
 
 
 async def test_concurrency_depends_on_partition_size(autojump_clock):

@@ -6,10 +6,10 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from plait.archive.errors import BackupInvalid
-from plait.backup_protocol.operations import AdvanceRestore, PutPage
 from plait.cli.commands.restore import Choices
-from plait.restore.choice import When, choose_checkpoint, newest_first
+from plait.tools.backup.archive.errors import BackupInvalid
+from plait.tools.backup.restore.choice import When, choose_checkpoint, newest_first
+from plait.wire.backup.operations import AdvanceRestore, PutPage
 from plait.wire.errors import InUse
 from tests.integration.backup.two_sites import of_kind, one_site, two_sites
 from tests.integration.virtual_time import in_virtual_time
@@ -49,7 +49,7 @@ async def test_doubtful_times_are_refused_and_leave_the_cluster_usable(plait_bro
 async def test_ages_count_from_the_clusters_clock(plait_broker, monkeypatch):
     async with one_site(plait_broker) as sites:
         times = await write_history(sites)
-        monkeypatch.setattr("plait.restore.run.local_time_ms", lambda: times[-1] + HOUR_MS)
+        monkeypatch.setattr("plait.tools.backup.restore.run.local_time_ms", lambda: times[-1] + HOUR_MS)
         assert await sites.restore("jobs", "copy", age_ms=15_000) == 2
         assert "this machine's clock" in sites.warnings[0]
 

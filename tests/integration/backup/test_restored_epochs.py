@@ -2,8 +2,8 @@
 
 from node.broker.kafka.topic_logs import FetchOptions, PartitionFetch
 from node.coordinator.kafka.group_offsets import NO_EPOCH, GroupOffset
-from plait.backup_protocol.operations import DescribeTarget
-from plait.restore.restore import Restore
+from plait.tools.backup.restore.restore import Restore
+from plait.wire.backup.operations import DescribeTarget
 from plait.wire.batch import read_header
 from tests.integration.backup.simulated_archive import Site
 from tests.integration.virtual_time import in_virtual_time

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from node.state.machine import PartitionState
-from plait.archive.errors import BackupInvalid, Damaged
-from plait.backup_protocol.operations import AdvanceRestore, DropTopic, PrepareImport, PutPage, TrimImport
-from plait.restore import standby
+from plait.tools.backup.archive.errors import BackupInvalid, Damaged
+from plait.tools.backup.restore import standby
+from plait.wire.backup.operations import AdvanceRestore, DropTopic, PrepareImport, PutPage, TrimImport
 from plait.wire.errors import BadRequest, InUse, StorageFull
 from replication.machine.interface import run_steps
 from tests.integration.backup.two_sites import of_kind, two_sites

@@ -7,9 +7,9 @@ import pytest
 import trustme
 from obstore.store import from_url
 
-from plait.archive.backends.bucket_options import CLIENT_OPTIONS
-from plait.archive.errors import StoreFailed
-from plait.archive.store import Store
+from plait.tools.backup.archive.backends.bucket_options import CLIENT_OPTIONS
+from plait.tools.backup.archive.errors import StoreFailed
+from plait.tools.backup.archive.store import Store
 from tests.integration.backup.s3_stand_in import running_stand_in
 from tests.integration.backup.test_stores import URL, in_trio, use_only
 
@@ -18,7 +18,7 @@ CA = trustme.CA()
 
 @pytest.fixture(autouse=True)
 def no_retries(monkeypatch):
-    monkeypatch.setattr("plait.archive.backends.bucket.RETRIES", 0)
+    monkeypatch.setattr("plait.tools.backup.archive.backends.bucket.RETRIES", 0)
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ import pytest
 import trio
 from botocore.config import Config
 
-from plait.archive.errors import BackupInvalid, StoreFailed
-from plait.archive.store import PAGE_NAMES, THREADS_MAX, Store
+from plait.tools.backup.archive.errors import BackupInvalid, StoreFailed
+from plait.tools.backup.archive.store import PAGE_NAMES, THREADS_MAX, Store
 from tests.integration.amqp.broker import ROOT
 from tests.integration.backup.minio import SECRET, USER, Minio
 from tests.integration.backup.s3_stand_in import CHECKSUM, running_stand_in
@@ -42,7 +42,7 @@ def use_only(monkeypatch, variables):
 
 @pytest.fixture
 def s3(monkeypatch):
-    monkeypatch.setattr("plait.archive.backends.bucket.RETRIES", 0)
+    monkeypatch.setattr("plait.tools.backup.archive.backends.bucket.RETRIES", 0)
     with running_stand_in() as server:
         use_only(monkeypatch, server.variables)
         yield server
@@ -87,7 +87,7 @@ async def test_a_truncated_object_reads_short_and_differs_from_a_missing_one(sto
 
 @in_trio
 async def test_pages_hold_one_folder_in_order(store, monkeypatch):
-    monkeypatch.setattr("plait.archive.store.PAGE_NAMES", 2)
+    monkeypatch.setattr("plait.tools.backup.archive.store.PAGE_NAMES", 2)
     assert await store.page("a") == {}
     for name in ("a/3", "a/1", "a/2", "a/1x/nested", "ab/4", "top"):
         await store.create(name, b"x")
@@ -233,8 +233,8 @@ async def test_a_hung_mount_holds_only_its_own_threads_and_recovers(tmp_path, mo
             await Store(url).read("name")
 
     with monkeypatch.context() as patch:
-        patch.setattr("plait.archive.backends.directory.Directory.read", hang)
-        patch.setattr("plait.archive.store.CALL_S", 0.05)
+        patch.setattr("plait.tools.backup.archive.backends.directory.Directory.read", hang)
+        patch.setattr("plait.tools.backup.archive.store.CALL_S", 0.05)
         while len(threads) < THREADS_MAX:
             async with trio.open_nursery() as nursery:
                 for _ in range(2 * THREADS_MAX):

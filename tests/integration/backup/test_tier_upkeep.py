@@ -6,10 +6,10 @@ import pytest
 import trio
 
 import plait
-from plait.archive.errors import Damaged
-from plait.backup_protocol.operations import DescribeTarget
-from plait.restore.loader import Loader
-from plait.restore.restore import Restore
+from plait.tools.backup.archive.errors import Damaged
+from plait.tools.backup.restore.loader import Loader
+from plait.tools.backup.restore.restore import Restore
+from plait.wire.backup.operations import DescribeTarget
 from tests.integration.backup.simulated_archive import KEEP_S, Site
 from tests.integration.virtual_time import in_virtual_time
 from tests.sampling import sampled

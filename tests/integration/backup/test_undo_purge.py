@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 import trio
 
-from plait.restore import merge
+from plait.tools.backup.restore import merge
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound, StorageFull, Unavailable
 from tests.integration.backup.two_sites import one_site
 from tests.integration.virtual_time import in_virtual_time

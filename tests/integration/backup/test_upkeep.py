@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from plait.archive.format import is_tier_pack
-from plait.archive.packs import PackWriter, own_packs
+from plait.tools.backup.archive.format import is_tier_pack
+from plait.tools.backup.archive.packs import PackWriter, own_packs
 from tests.integration.backup.simulated_archive import KEEP_S, Site
 from tests.integration.backup.test_tier_upkeep import read, settled_bytes
 from tests.integration.virtual_time import in_virtual_time
@@ -36,7 +36,7 @@ async def test_archive_with_a_pack_for_each_extent_shrinks(plait_broker, monkeyp
         texts = site.texts(40, 100)
         with monkeypatch.context() as like_version_3:
             like_version_3.setattr(PackWriter, "add", add_alone)
-            like_version_3.setattr("plait.archive.tiers.merger.Merger.merge", merge_nothing)
+            like_version_3.setattr("plait.tools.backup.archive.tiers.merger.Merger.merge", merge_nothing)
             for text in texts:
                 await topic.publish(text)
                 await status_after(client, site, 1)

@@ -10,16 +10,16 @@ import trio
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
-from plait.archive.archiver import Archiver
-from plait.archive.reader import StoredBlobs, archives_in
-from plait.archive.settings import ArchiveSettings
-from plait.backup_protocol.operations import Cluster, PrepareImport
-from plait.cli.backup.command import cluster_of
+from plait.cli.common.backups import cluster_of
 from plait.client.network.environment import ClientEnvironment
-from plait.restore.choice import When
-from plait.restore.restore import Restore
-from plait.restore.run import Selection, describe_target, restore_checkpoint
-from plait.restore.standby import Follower, promote
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.reader import StoredBlobs, archives_in
+from plait.tools.backup.archive.settings import ArchiveSettings
+from plait.tools.backup.restore.choice import When
+from plait.tools.backup.restore.restore import Restore
+from plait.tools.backup.restore.run import Selection, describe_target, restore_checkpoint
+from plait.tools.backup.restore.standby import Follower, promote
+from plait.wire.backup.operations import Cluster, PrepareImport
 from plait.wire.errors import StorageFull
 from tests.integration.simulated_cluster import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk

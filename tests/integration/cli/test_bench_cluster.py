@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from plait.broker_process import BrokerProcess
 from plait.cli.main import main
-from plait.config import exit_codes
+from plait.common import exit_codes
 from plait.testing import process as plugin
+from plait.testing.broker_process import BrokerProcess
 from tests.sampling import sampled
 
 SIZES = {

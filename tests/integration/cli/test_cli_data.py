@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from plait.blocking import connect
-from plait.broker_process import BrokerProcess
 from plait.cli.common.output import print_json, print_table
-from plait.config.exit_codes import print_error
+from plait.common.exit_codes import print_error
+from plait.testing.broker_process import BrokerProcess
 from tests.integration.cli.command_line import COMMAND_S, CommandLine, environment
 
 TEXT = "[/b]:cat:\x1b[2J\n\x9b\u202eé"

@@ -29,8 +29,8 @@ from node.coordinator.kafka.tickets import Tickets
 from node.redis_strings.operations import Operation
 from node.rpc.partition import IdempotentCommandRpc
 from node.state.commands import leases
-from plait import rabbitmq_definitions
-from plait.backup_protocol.operations import PutTopic
+from plait.wire import rabbitmq_definitions
+from plait.wire.backup.operations import PutTopic
 from plait.wire.errors import Unavailable, from_wire
 from tests.compat.processes import extract_release
 from tests.integration.clusters import Cluster, retrying, running_cluster

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from plait import TimedOut
+from plait.config.removed_marker import MARKER, empty_if_removed
 from plait.kubernetes import hooks
-from plait.server.startup.removed import MARKER, empty_if_removed
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import KafkaBroker, running, running_broker

@@ -15,7 +15,7 @@ import pytest
 
 import plait
 import plait.blocking
-from plait.child_process import kill_and_reap
+from plait.common.child_process import kill_and_reap
 from tests.compat.processes import CURRENT, ROOT, TIMEOUT_S, Version, wait_until
 from tests.integration.auth.logins import CLUSTER_SECRET
 from tests.integration.brokers import page

@@ -9,9 +9,9 @@ import trio
 from playwright.sync_api import expect
 
 import plait.blocking
-from plait.mirror.cluster import PlaitCluster
-from plait.mirror_protocol.operations import ClaimName, Update
-from plait.mirror_protocol.registry import Claim, Progress, Report, Route
+from plait.tools.mirror.cluster import PlaitCluster
+from plait.wire.mirror.operations import ClaimName, Update
+from plait.wire.mirror.registry import Claim, Progress, Report, Route
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.cli.command_line import CommandLine
 from tests.integration.clusters import free_port

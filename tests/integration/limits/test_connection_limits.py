@@ -11,8 +11,7 @@ import pytest
 import trio
 
 import plait
-from plait.broker_process import PLAIT, BrokerProcess
-from plait.server.startup.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
+from plait.testing.broker_process import PLAIT, BrokerProcess
 from plait.wire.addresses import split_address
 from plait.wire.native import responses
 from plait.wire.native.features import OPTION_HEARTBEAT
@@ -20,6 +19,7 @@ from plait.wire.native.requests import core
 from replication.runtime.poller import Poller
 from replication.runtime.real import KEEPALIVE_IDLE_S, RealNetwork
 from replication.storage.segment_files import OPEN_FILES_MAX
+from server.startup.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
 from tests.integration.clusters import free_port
 from tests.unit.gateways.native.raw import RawClient
 

@@ -12,8 +12,8 @@ import plait
 from cluster.model.features import LEVEL_6
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_HEADERS_MAX, LEVEL_6_DECOMPRESSED_BYTES, check_batch
-from plait.broker_process import BrokerProcess
 from plait.client.publishing.accumulator import Compression
+from plait.testing.broker_process import BrokerProcess
 from plait.wire.batch import (
     CODECS,
     HEADER_BYTES,

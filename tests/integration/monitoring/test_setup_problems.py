@@ -15,9 +15,9 @@ from confluent_kafka import Consumer, Producer
 import plait.blocking
 from node.raft_groups.client_tls import outliers
 from plait.config.settings import Settings
-from plait.server.self_check import client_tls_of
-from plait.server.startup.certificates import client_certificate, peer_certificate
 from plait.wire.batch.checks import IS_COMPILED
+from server.self_check import client_tls_of
+from server.startup.certificates import client_certificate, peer_certificate
 from tests.integration.brokers import page
 from tests.integration.clusters import free_port
 from tests.integration.secured import Authority, peer_flags, running, tls_flags

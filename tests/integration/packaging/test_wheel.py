@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 import plait.blocking
-from plait.child_process import kill_and_reap
+from plait.common.child_process import kill_and_reap
 from tests import workers
 
 ROOT = Path(__file__).resolve().parents[3]
-SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
+SERVER_PACKAGES = ("replication", "cluster", "node", "gateways", "server")
 COMPILED_WHEEL = os.environ.get("TEST_WHEEL", "")
 COMMAND_S = 120
 """Timeout for one command."""
@@ -205,6 +205,6 @@ def test_only_buckets_need_the_archive_extra(installed: Installed, tmp_path: Pat
         assert "checkpoint 1 " in installed.run(
             "plait", "backup", f"file://{tmp_path}/archive", PLAIT_SERVER=address
         )
-    code = "from plait.archive.location import check_url; check_url('s3://bucket')"
+    code = "from plait.tools.backup.archive.location import check_url; check_url('s3://bucket')"
     with pytest.raises(AssertionError, match=r"plait\[archive\]"):
         installed.run("python", "-c", code)

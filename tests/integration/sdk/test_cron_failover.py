@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import plait
-from plait.child_process import kill_and_reap
+from plait.common.child_process import kill_and_reap
 from tests.integration.brokers import NODES, ROOT, Brokers
 
 WORKER = """

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 import plait.blocking
-from plait.child_process import kill_and_reap
 from plait.cli.main import main
+from plait.common.child_process import kill_and_reap
 from tests.integration.clusters import free_port
 
 ROOT = Path(__file__).resolve().parents[3]

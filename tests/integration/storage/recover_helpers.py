@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trio
 
-from plait.server.recover import recover
+from server.recover import recover
 
 
 async def run_recover(folder: Path, *merged: Path, dry_run: bool = False):

@@ -16,7 +16,7 @@ from cluster.catalogue.machine import Catalogue
 from gateways.native.server import NativeGateway
 from node.node import Node
 from node.recovery import rebuild
-from plait.server.recover import RecoveryFailed
+from plait.wire.recovery import RecoveryFailed
 from replication.runtime.real import RealDisk, real_environment
 from replication.storage.store import StorageFailed
 from tests.integration.clusters import free_port, running_cluster, until

@@ -6,15 +6,15 @@ VARIABLE = "PLAIT_MIRROR_MUTANT"
 
 
 def _account_has_no_objection():
-    import_module("plait.mirror.account").Account.objections = lambda account: []
+    import_module("plait.tools.mirror.account").Account.objections = lambda account: []
 
 
 def _every_copy_keeps_enough():
-    import_module("plait.mirror.keeping").differences = lambda source, target: []
+    import_module("plait.tools.mirror.keeping").differences = lambda source, target: []
 
 
 def _way_back_misses_tombstones():
-    import_module("plait.mirror.logs.tombstones").Tombstones.fill = lambda *arguments: None
+    import_module("plait.tools.mirror.logs.tombstones").Tombstones.fill = lambda *arguments: None
 
 
 MUTANTS = {

@@ -27,7 +27,7 @@ def _preload():
     fork_server._preload()
     for name in LIBRARIES:
         import_module(name)
-    for module in pkgutil.walk_packages(import_module("plait.mirror").__path__, "plait.mirror."):
+    for module in pkgutil.walk_packages(import_module("plait.tools.mirror").__path__, "plait.tools.mirror."):
         import_module(module.name)
     _load_aws_models()
 

@@ -8,9 +8,9 @@ from statistics import linear_regression, mean, median
 import trio
 from msgspec import Struct
 
-from plait.archive.archiver import Archiver
-from plait.archive.format import CHECKPOINTS, number_of
-from plait.archive.settings import ArchiveSettings
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.format import CHECKPOINTS, number_of
+from plait.tools.backup.archive.settings import ArchiveSettings
 from tests.sim.archive_year.model import CLUSTER_ID, DAY_MS, HOUR_MS, MINUTE_MS, ModelCluster, Partition
 from tests.sim.object_store import Objects, SimStore
 from tests.sim.run import run_sim

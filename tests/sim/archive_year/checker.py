@@ -4,11 +4,11 @@ import re
 
 from msgspec import Struct, msgpack
 
-from plait.archive.errors import Damaged
-from plait.archive.format import DEFINITIONS_GROUP
-from plait.archive.reader import Archive
-from plait.archive.store import Store
-from plait.backup_protocol.pages import PageBatch
+from plait.tools.backup.archive.errors import Damaged
+from plait.tools.backup.archive.format import DEFINITIONS_GROUP
+from plait.tools.backup.archive.reader import Archive
+from plait.tools.backup.archive.store import Store
+from plait.wire.backup.pages import PageBatch
 from tests.sim.archive_year.model import CLUSTER_ID, Confirmed, true_ms
 from tests.sim.object_store import Objects
 

@@ -1,8 +1,8 @@
 """The events of an archive's simulated year. After each, the real cluster's archiver can continue."""
 
-from plait.archive.format import is_tier_pack, numbered
-from plait.archive.reader import Archive
-from plait.archive.relocation import check_destination, copy_archive
+from plait.tools.backup.archive.format import is_tier_pack, numbered
+from plait.tools.backup.archive.reader import Archive
+from plait.tools.backup.archive.relocation import check_destination, copy_archive
 from tests.sim.archive_year.model import CLUSTER_ID, DAY_MS, HOUR_MS, Partition, true_ms
 from tests.sim.archive_year.world import INTERVAL_MS, KEPT, World
 from tests.sim.object_store import Objects, SimStore

@@ -9,11 +9,11 @@ from msgspec.structs import astuple, replace
 from cluster.catalogue.archives import Archives
 from cluster.model.commands import RecordArchive, RecordCheckpoint, RecordClaim
 from cluster.model.features import LEVEL_9
-from plait.archive.format import DEFINITIONS_GROUP
-from plait.archive.reader import StoredBlobs
-from plait.backup_protocol import operations as ops
-from plait.backup_protocol.pages import PAGE_BATCHES, PAGE_BYTES, PageBatch
-from plait.backup_protocol.tiers import NO_TIER, Tier
+from plait.tools.backup.archive.format import DEFINITIONS_GROUP
+from plait.tools.backup.archive.reader import StoredBlobs
+from plait.wire.backup import operations as ops
+from plait.wire.backup.pages import PAGE_BATCHES, PAGE_BYTES, PageBatch
+from plait.wire.backup.tiers import NO_TIER, Tier
 from tests.sim.object_store import SimStore
 
 CLUSTER_ID = "model"

@@ -5,8 +5,8 @@ import os
 import pytest
 
 from cluster.catalogue.archive_histories import ArchiveHistories
-from plait.archive import writer
-from plait.archive.upkeep import rounds
+from plait.tools.backup.archive import writer
+from plait.tools.backup.archive.upkeep import rounds
 from tests.sim.archive_year import events
 from tests.sim.run import run_sim
 

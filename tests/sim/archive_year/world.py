@@ -5,9 +5,9 @@ from random import Random
 
 import trio
 
-from plait.archive.archiver import Archiver
-from plait.archive.errors import Fenced, StoreFailed, WrongHistory
-from plait.archive.settings import ArchiveSettings
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.errors import Fenced, StoreFailed, WrongHistory
+from plait.tools.backup.archive.settings import ArchiveSettings
 from tests.sim.archive_year.checker import Checker
 from tests.sim.archive_year.model import DAY_MS, HOUR_MS, ModelCluster, Partition
 from tests.sim.object_store import Objects, SimStore

@@ -18,9 +18,9 @@ from cluster.model.subscription_settings import SubscriptionSettings
 from cluster.model.topic_settings import QueueSettings, TopicSettings
 from cluster.policies.policy import KEYS
 from node.records.entries import KIND_COMMANDS
-from plait.backup_protocol.histories import Claim
-from plait.mirror_protocol import registry
+from plait.wire.backup.histories import Claim
 from plait.wire.errors import PlaitError
+from plait.wire.mirror import registry
 from plait.wire.native.requests.backup import MARKER_PREFIX
 from plait.wire.passwords import IMPORTED
 from plait.wire.quotas import QUOTAS

@@ -13,8 +13,8 @@ from node.state.commands.redis import runs, stream_groups, stream_references, st
 from node.state.commands.redis.stream_groups import Operation
 from node.state.compaction import pack_ranges
 from node.state.subscriptions import NO_FILTER
-from plait.backup_protocol.tiers import Blob, Offer, Span
-from plait.mirror_protocol.operations import ReturnPlan
+from plait.wire.backup.tiers import Blob, Offer, Span
+from plait.wire.mirror.operations import ReturnPlan
 from tests.snapshots.logs.generator import START_MS, step
 from tests.snapshots.logs.partitions import PartitionLog
 

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 import plait
-from plait.server.startup.plan import find_addresses
+from server.startup.plan import find_addresses
 from tests.compare import install
 from tests.kubernetes.chart import CHART, MANIFESTS, manifest, render
 from tests.unit.deploy.chart_helpers import EVERYTHING, needs_helm, objects, settings_of

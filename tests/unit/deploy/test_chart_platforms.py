@@ -3,7 +3,7 @@
 import pytest
 
 from plait.config.settings import SHARDS_MAX
-from plait.server.startup.plan import find_addresses
+from server.startup.plan import find_addresses
 from tests.kubernetes.sync import phases_of, weight
 from tests.unit.deploy.chart_helpers import EVERYTHING, needs_helm, objects, pods, settings_of
 from tests.unit.deploy.compose_helpers import DOCKERFILE

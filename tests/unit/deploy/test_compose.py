@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from plait.config.settings import load
-from plait.server.startup.plan import plan_startup
-from plait.server.startup.secret import cluster_secret
+from server.startup.plan import plan_startup
+from server.startup.secret import cluster_secret
 from tests.unit.deploy.compose_helpers import COMPOSE, DOCKERFILE, KNOWN, NODES, ROOT, variables
 
 

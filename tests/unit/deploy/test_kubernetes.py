@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from plait.config.settings import SHARDS_MAX, Settings, fields, load
-from plait.server.startup.plan import plan_startup
+from server.startup.plan import plan_startup
 from tests.unit.deploy.kubernetes_helpers import MANIFESTS, ROOT, VERSIONS, named
 
 LABELS = {"app.kubernetes.io/name": "plait"}

@@ -30,11 +30,11 @@ from node.raft_groups import (
 from node.routing import messages as routing
 from node.slow_hosts import monitor as slow_hosts
 from node.testing import clock
-from plait.server import archive
 from plait.wire.native.frames import encode_plain
 from replication.peers.peers import Busy
 from replication.runtime.peer_messages import Message, parse
 from replication.snapshots import messages as snapshots
+from server import archive
 
 NODE_ROW = [1, "one", 1, 1700000001216, "one:4150", "one:4151", "", 1723458723770115917, 9, "active", False]
 ATTACH = {"session": 8, "group": 2, "consumer_id": "3.1.5", "subscription": "", "prefetch": 20, "lease_ms": 500}

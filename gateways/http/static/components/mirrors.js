@@ -5,7 +5,7 @@ import { Badge, Card, Notice } from "./basics.js";
 import { Command } from "./command.js";
 import { numberColumn, Table } from "./table.js";
 
-// A mirror that has not reported for this long has stopped. plait/mirror_protocol/registry.py has the same value.
+// A mirror that has not reported for this long has stopped. plait/wire/mirror/registry.py has the same value.
 const SILENT_MS = 15_000;
 
 const isStopped = (mirror) => mirror.age_ms > SILENT_MS;

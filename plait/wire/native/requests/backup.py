@@ -84,4 +84,4 @@ class PartitionPage(Request):
 
 @request(177, "BACKUP", has_payload=True)
 class Backup(Request):
-    """Run the operation in the payload (plait/backup_protocol/). The response's payload is its result."""
+    """Run the operation in the payload (plait/wire/backup/). The response's payload is its result."""

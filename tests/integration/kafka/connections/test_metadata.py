@@ -16,7 +16,7 @@ from gateways.kafka.schemas.metadata import (
 )
 from gateways.kafka.schemas.topic_admin import CREATE_TOPICS, DELETE_TOPICS
 from plait.config.settings import Settings
-from plait.server.startup.plan import find_addresses
+from server.startup.plan import find_addresses
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.admin.topic_admin_helpers import succeeds

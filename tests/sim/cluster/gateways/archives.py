@@ -17,14 +17,14 @@ from node.records.export_pages import decode_page
 from node.state.commands import imports
 from node.state.commands.table import apply_command
 from node.state.machine import PartitionState
-from plait.archive.archiver import Archiver
-from plait.archive.errors import Damaged
-from plait.archive.reader import archives_in
-from plait.archive.settings import ArchiveSettings
-from plait.backup_protocol.operations import Cluster, DescribeImports, TakeCut, decode_operation
-from plait.restore.loader import Loader, advance
-from plait.restore.sources import ArchivedBackup
-from plait.restore.standby import trim_operations
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.errors import Damaged
+from plait.tools.backup.archive.reader import archives_in
+from plait.tools.backup.archive.settings import ArchiveSettings
+from plait.tools.backup.restore.loader import Loader, advance
+from plait.tools.backup.restore.sources import ArchivedBackup
+from plait.tools.backup.restore.standby import trim_operations
+from plait.wire.backup.operations import Cluster, DescribeImports, TakeCut, decode_operation
 from plait.wire.batch import iterate, iterate_run
 from plait.wire.errors import AlreadyExists, PlaitError
 from replication.machine.interface import Entry

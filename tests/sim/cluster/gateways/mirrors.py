@@ -7,12 +7,12 @@ from functools import partial
 from itertools import count
 from random import Random
 
-from plait.backup_protocol.operations import Cluster
-from plait.mirror.records import Record, build_batches
-from plait.mirror_protocol import operations as ops
-from plait.mirror_protocol.registry import Claim, FinishRequest, Progress, Report, RequestFinish, Route
+from plait.tools.mirror.records import Record, build_batches
+from plait.wire.backup.operations import Cluster
 from plait.wire.batch import encode_batch
 from plait.wire.errors import PlaitError
+from plait.wire.mirror import operations as ops
+from plait.wire.mirror.registry import Claim, FinishRequest, Progress, Report, RequestFinish, Route
 from tests.sim.cluster.gateways.workload import Client, Workload, surely, until
 
 COPIED = "copied"

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from node.broker.consume.receive_types import ReceiveOptions
 from node.delivery.lease_owners import COUNTED_REQUEST
 from node.partition.retention.topic_retention import RELEASE_INTERVAL_MS
-from plait.archive.archiver import Archiver
-from plait.archive.errors import Damaged
-from plait.archive.reader import StoredBlobs, archives_in
-from plait.backup_protocol.operations import DropTopic
-from plait.restore.loader import Loader
+from plait.tools.backup.archive.archiver import Archiver
+from plait.tools.backup.archive.errors import Damaged
+from plait.tools.backup.archive.reader import StoredBlobs, archives_in
+from plait.tools.backup.restore.loader import Loader
+from plait.wire.backup.operations import DropTopic
 from plait.wire.batch import iterate, iterate_run
 from plait.wire.errors import AlreadyExists, OffsetOutOfRange, Unavailable
 from replication.storage.ranges import overlaps

@@ -168,9 +168,9 @@ class GatewayEnding(Ending):
 def unwatched_dispatch() -> Iterator[None]:
     """Undo the stand-ins that check the lease rules of SDK consumers, and scale tiers down to a short run."""
     with (
-        patch("plait.archive.tiers.offers.APPEND_EXTENTS", 3),
-        patch("plait.archive.tiers.span_lists.SPAN_EXTENTS", 3),
-        patch("plait.archive.upkeep.sweep.DEAD_BYTES_MIN", 0),
+        patch("plait.tools.backup.archive.tiers.offers.APPEND_EXTENTS", 3),
+        patch("plait.tools.backup.archive.tiers.span_lists.SPAN_EXTENTS", 3),
+        patch("plait.tools.backup.archive.upkeep.sweep.DEAD_BYTES_MIN", 0),
         patch("node.records.archive_cache.CACHE_BYTES", 150_000),
         patch("node.records.archive_cache.LATENCY_MS_PER_DOWNLOAD", 0.2),
         patch.object(node.partition.actor, "Dispatcher", Dispatcher),

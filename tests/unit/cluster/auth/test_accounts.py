@@ -17,7 +17,7 @@ from cluster.model.account_commands import (
     UpgradePassword,
 )
 from cluster.model.definition_commands import DeclareExchange, PutUser
-from plait.backup_protocol.entries import decode_entry
+from plait.wire.backup.entries import decode_entry
 from plait.wire.errors import Unavailable
 from plait.wire.passwords import hash_password, import_hash
 from tests.unit.cluster.auth.accounts_helpers import HASH, apply, cluster

@@ -11,7 +11,7 @@ from cluster.auth.issuers import Issuer
 from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import PutIssuer
-from plait.backup_protocol.entries import decode_entry
+from plait.wire.backup.entries import decode_entry
 from plait.wire.errors import BadRequest, Unavailable
 from tests.unit.cluster.auth.accounts_helpers import apply, cluster
 

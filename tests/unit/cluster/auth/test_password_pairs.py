@@ -6,7 +6,7 @@ from cluster.auth.passwords import readable_at
 from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import ChangePassword, CreateAccount, RotatePassword, SetCredential
-from plait.backup_protocol.entries import decode_entry
+from plait.wire.backup.entries import decode_entry
 from plait.wire.errors import BadRequest, InUse, Unavailable
 from plait.wire.passwords import MECHANISM, SHA_512, Salting, hash_pair, split_pair
 from tests.unit.cluster.auth.accounts_helpers import apply, cluster

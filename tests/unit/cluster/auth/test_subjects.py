@@ -10,7 +10,7 @@ from asn1crypto.core import ObjectIdentifier
 from asn1crypto.parser import emit
 
 from cluster.auth.subjects import kafka_name
-from plait.wire.der import read_items
+from plait.common.der import read_items
 
 UTF8, SEQUENCE, SET, NUMERIC, PRINTABLE, T61, IA5, UNIVERSAL, BMP = 12, 16, 17, 18, 19, 20, 22, 28, 30
 CN, UNIT, EMAIL = "2.5.4.3", "2.5.4.11", "1.2.840.113549.1.9.1"

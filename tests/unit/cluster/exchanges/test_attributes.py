@@ -17,7 +17,7 @@ from cluster.model.commands import (
     encode_command,
 )
 from cluster.model.definition_commands import ConfigureFanout, DeleteExchange, Unbind
-from plait.backup_protocol.entries import decode_entry
+from plait.wire.backup.entries import decode_entry
 from plait.wire.errors import LimitReached, Unavailable
 
 

@@ -8,7 +8,7 @@ from cluster.model import commands
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.move_commands import ExplainedMove
 from cluster.model.redis_key_commands import RewindTime
-from plait.backup_protocol.entries import SettingEntry
+from plait.wire.backup.entries import SettingEntry
 from plait.wire.errors import Unavailable
 from tests.unit.cluster.placement.test_requested import change, nodes_of, placed
 from tests.unit.cluster.placement.world import World

@@ -11,7 +11,7 @@ from gateways.common.http.policy import ConsolePolicy
 from gateways.common.http.responses import Refusal
 from node.monitoring.health import Health
 from plait.config.settings import Settings
-from plait.server.console import http_routes
+from server.console import http_routes
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 

@@ -16,7 +16,7 @@ from gateways.definitions.plan import Plan
 from gateways.definitions.risks import find_risks
 from gateways.definitions.risks.usage import Usage
 from gateways.definitions.state import State
-from plait.backup_protocol.entries import decode_entry
+from plait.wire.backup.entries import decode_entry
 from plait.wire.errors import NotFound
 from tests.unit.cluster.auth.accounts_helpers import HASH, cluster
 

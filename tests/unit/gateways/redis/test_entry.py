@@ -3,9 +3,9 @@
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from plait.mapping.redis import to_fields, to_record
 from plait.wire.batch.builder import packed_headers
 from plait.wire.batch.records import read_headers
+from plait.wire.mapping.redis import to_fields, to_record
 
 SPECIAL = [b"data", b"__data__", b"plait.key", b"redis.body", b"redis.packed", b"redis.field.a", b"", b"\xff"]
 NAMES = st.sampled_from([*SPECIAL, b"plait.dead-letter.reason", b"a"]) | st.binary(max_size=3)

@@ -1,7 +1,7 @@
 import random
 
 from cluster.model.names import check_topic_name
-from plait.mapping.redis_keys import key_of, name_of
+from plait.wire.mapping.redis_keys import key_of, name_of
 
 PIECES = [
     b"a",

@@ -4,8 +4,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gateways.sqs.receipts import Receipt, decode_receipt, encode_receipt
-from plait.mapping import sqs
 from plait.wire.batch import Record, packed_headers
+from plait.wire.mapping import sqs
 
 NAMES = st.sampled_from(["a", sqs.SQS_TYPES, sqs.MESSAGE_ID, sqs.SQS_ESCAPED, sqs.GROUP_ID]) | st.text(max_size=5)
 TYPES = st.sampled_from([b'{"a":"Number"}', b'{"a":"String.\\u0000"}', b'{"a":1}', b'{"a":"\xff"}', b"[" * 5_000])

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from plait.browsing.fields import decode_fields
 from plait.browsing.search import FIND_BYTES, Search
 from plait.cli.common.message_text import describe_briefly, describe_content, table_cells
-from plait.config.escaping import escape
+from plait.common.escaping import escape
 from plait.wire.batch import Record, packed_headers
 
 NAMES = st.sampled_from(["amqp.properties", "sqs.types", "redis.packed", "plait.cc", "plait.dead-letter.time"])

@@ -7,7 +7,7 @@ import pytest
 from plait.cli.app import move_global_flags
 from plait.cli.common.output import LEFT, RIGHT, format_cell, plain_table
 from plait.cli.main import main
-from plait.config import exit_codes
+from plait.common import exit_codes
 
 COMMANDS = (
     ["topic", "create"],

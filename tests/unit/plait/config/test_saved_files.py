@@ -6,8 +6,8 @@ import pytest
 
 from plait.cli.common.message_format import LineInvalid, LineReader
 from plait.config.settings import Settings, SettingsError, load
-from plait.server.startup.admin_password import admin_password_hash
-from plait.server.startup.secret import cluster_secret, previous_cluster_secret
+from server.startup.admin_password import admin_password_hash
+from server.startup.secret import cluster_secret, previous_cluster_secret
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -21,10 +21,10 @@ from plait.config.settings import (
     parse_size,
     unknown_variables,
 )
-from plait.server.lifecycle import node_settings
-from plait.server.startup.plan import plan_startup
 from plait.wire.batch import BatchLimits
 from replication.storage.settings import StorageSettings
+from server.lifecycle import node_settings
+from server.startup.plan import plan_startup
 
 
 def test_defaults_apply_without_configuration() -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from plait.server.shards.count import usable_cores
 from replication.runtime.cgroups import cpu_limit, memory_limit_bytes
 from replication.runtime.real import real_memory
+from server.shards.count import usable_cores
 
 GIB = 1 << 30
 

@@ -1,0 +1,1 @@
+"""`plait bench`. `single` is the command itself, and `cluster` and `raft` are its subcommands."""
