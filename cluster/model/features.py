@@ -73,6 +73,8 @@ FEATURES = 11
     - Asking a topic's leader for a lag (CountUnreadRpc), and the coordinators for unread records (FindUnreadRpc).
     - Redis: a run of commands as one log entry, which is the partition command 380 or a stamp with a program.
 """
+FLOOR = 10
+"""The level of the last release. Below it, a node runs only the catalogue, and serves no client."""
 FIRST_FEATURE = 0
 """The level of a cluster that has activated none yet, and of the commands that need none."""
 LEVEL_3 = 3
