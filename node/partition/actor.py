@@ -125,9 +125,7 @@ class Partition(Actor):
         self.movers = Movers(context, topic, number, self.state, log, post, self.publishes.traffic)
         self.cleaner: LogCleaner | None = None  # only a topic is compacted
         if not self.state.is_queue:
-            self.cleaner = LogCleaner(
-                self.name, self.state, records, context, self.limits, post, self.schedule_turn
-            )
+            self.cleaner = LogCleaner(self.name, self.state, records, context, post, self.schedule_turn)
             is_compacted = self.cleaner.apply_settings(topic.settings)
             self.publishes.needs_keys = is_compacted
         self.publishes.is_fifo = is_fifo_queue(topic.name, topic.settings)

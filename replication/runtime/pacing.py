@@ -3,11 +3,13 @@
 With a slice for each request, a round would grow with the number of clients, until peers miss the heartbeats.
 
 A *round* is one pass of the event loop over all ready tasks. Large requests may work only while a slice is open.
+
+Background work, for which no client waits, is paced by a `DutyCycle` instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Sequence
 from heapq import merge
 from typing import Any, TypeVar
 
@@ -26,6 +28,8 @@ LONG_STEP_ITEMS = 2_048
 """Items between two calls of `enter_slice`, in loops for which a `Pacer` is too slow."""
 AWAKE_MAX = 32
 """Most waiting requests that check for an open slice in each round. Further ones sleep on a semaphore."""
+BACKGROUND_WORK_NS = 500_000
+"""How long background work runs on the event loop before it pauses. This is less than the smallest disk budget."""
 
 
 class _SharedSlice:
@@ -131,3 +135,36 @@ async def paced_sorted(
         parts.append(sorted(part, key=key, reverse=reverse))
     merged = merge(*parts, key=key, reverse=reverse)
     return [item async for item in paced(clock, merged)]
+
+
+class DutyCycle:
+    """Keeps background work within a percentage of the time, by sleeping in proportion to each step."""
+
+    def __init__(self, clock: Clock, work_percent: Callable[[], int]) -> None:
+        self._clock = clock
+        self._work_percent = work_percent
+        self._began_ns = clock.monotonic_ns()
+
+    async def run(self, step: Awaitable[T]) -> T:
+        """Await one step, such as a call in a thread, and then pause."""
+        self._began_ns = self._clock.monotonic_ns()
+        result = await step
+        await self._pause()
+        return result
+
+    async def finish(self, steps: Generator[None, None, T]) -> T:
+        """Run a generator to its return value. Short steps add up until a pause is due, also across calls."""
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            if self._clock.monotonic_ns() - self._began_ns > BACKGROUND_WORK_NS:
+                await self._pause()
+
+    async def _pause(self) -> None:
+        now_ns = self._clock.monotonic_ns()
+        percent = self._work_percent()
+        await self._clock.sleep_until(now_ns + (now_ns - self._began_ns) * (100 - percent) // percent)
+        self._began_ns = self._clock.monotonic_ns()

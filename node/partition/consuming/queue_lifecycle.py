@@ -245,7 +245,7 @@ class QueueLifecycle:
         if not self.tracks_consumers:
             return []
         return [
-            usage_commands.attach(name, False)  # not exclusive
+            usage_commands.attach(name, exclusive=False)
             for name in filter(is_connection, attached)
             if name not in self._state.usage.consumers
         ]
@@ -381,7 +381,7 @@ class QueueLifecycle:
         self._idle_check_in_flight = True
         if names := attached():
             name = names[0]
-            return usage_commands.attach(name, False) if is_connection(name) else usage_commands.touch()
+            return usage_commands.attach(name, exclusive=False) if is_connection(name) else usage_commands.touch()
         is_auto_delete_due = self._auto_delete and self._state.usage.consumed
         if self._expiry_changed and not is_auto_delete_due:
             self._expiry_changed = False
@@ -394,7 +394,7 @@ class QueueLifecycle:
             self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None
         if is_auto_delete_due:
-            return usage_commands.unused(self._term_start_ms, 0)  # an idle limit of 0 expires it at once
+            return usage_commands.unused(self._term_start_ms, limit_ms=0)  # expires it at once
         return usage_commands.unused(self._term_start_ms, self._expires_ms or 0)
 
     def on_idle_result(self, _: Any) -> None:

@@ -7,8 +7,8 @@ where the last pass ended. The work is throttled and runs in a thread, for one p
 Rule: a pass removes a record only if a newer committed record has its key, if it is a tombstone that a pass saw at
 least `tombstone_ms` ago, or if its transaction was aborted. It keeps the last stable record and all after it.
 
-Each range of removed offsets is a "gap". Before feature level 7, a partition may have only GAPS_MAX of them. Once
-the cluster has that level, the leader *lifts* the limit by setting a flag in a `compact` command.
+Each range of removed offsets is a "gap". A partition starts with a limit on their number, which the leader *lifts*
+by setting a flag in a `compact` command.
 """
 
 from __future__ import annotations
@@ -17,14 +17,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
-from heapq import nlargest
 from typing import Any, NamedTuple
 from zlib import crc32
 
 import structlog
 
-from cluster.admission.limit_log import LimitLog
-from cluster.model.features import LEVEL_7
 from cluster.model.kafka_configs import SegmentRules
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.partition.context import PartitionContext
@@ -35,21 +32,20 @@ from node.records.entries import batch_of
 from node.records.rewrite import shrink_entry
 from node.records.tiered_log import RecordLog
 from node.state.commands import retention
-from node.state.compaction import GAPS_MAX, pack_ranges
+from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from node.structures.ranges import Range, extend, intersect, normalize
 from plait.wire import Buffer
 from plait.wire.batch import BatchHeader, Record, checked_records, read_header, sections
 from plait.wire.errors import BatchInvalid, NotLeader, PlaitError, Unavailable
 from replication.machine.interface import Entry
+from replication.runtime.pacing import DutyCycle
 from replication.runtime.promise import Promise
 from replication.storage.throttle import COMPACTION_LOAD_PERCENT, Job, Throttle
 
 _logger = structlog.get_logger("plait.compaction")
 
 THREAD_QUEUE = "cleaning"
-GAPS_LIMIT = "compaction_gaps"
-_LIFT_GAP_LIMIT = True  # the last argument of `retention.compact`, which takes no keywords
 KEYS_MAX = 5_000_000
 """Maximum keys in a compaction pass's offset map, about 35 bytes each. Later records wait for the next pass."""
 CHUNK_BYTES = 256 * 1024
@@ -64,7 +60,7 @@ DIRTY_PERCENT = 30
 PASS_INTERVAL_MS = 1_000
 """Minimum interval between compaction passes over a partition."""
 PASS_INTERVAL_MAX_MS = 3_600_000
-"""Interval after which any new record triggers a compaction pass; also the delay after an incomplete pass."""
+"""Interval after which any new record triggers a compaction pass; also the delay after a failed pass."""
 _CHECKS_PER_LAG = 8  # how often, within `compact_lag_ms`, to look for records that have become old enough
 DIGEST_BYTES = 16
 """Length of the hash that stands for a key in the offset map."""
@@ -143,11 +139,6 @@ class OffsetMap:
         return SweepResult(removable, tombstones)
 
 
-def _length(offsets: Range) -> int:
-    first, last = offsets
-    return last - first + 1
-
-
 def _kept_bytes(entries: Sequence[Entry], kept: Sequence[Range]) -> int:
     """Return the size of the batches without the records that compaction removed. Blocking."""
     payloads = (shrink_entry(entry, kept).payload for entry in entries)
@@ -198,7 +189,6 @@ class LogCleaner:
         state: PartitionState,
         log: RecordLog,
         context: PartitionContext,
-        limits: LimitLog,
         post: Callable[[Submit], None],
         done: Callable[[], None],
     ) -> None:
@@ -209,12 +199,9 @@ class LogCleaner:
         self._state = state
         self._log = log
         self._tasks = context.tasks
-        self._clock = context.clock
         self._lock = context.compaction_lock
         self._throttle = context.throttle or Throttle(context.clock)
         self._job: Job | None = None
-        self._features = context.features
-        self._limits = limits
         self._post = post
         self._done = done
         self._term = 0  # 0 while this replica does not lead
@@ -222,6 +209,7 @@ class LogCleaner:
         self._not_before_ms = 0  # the earliest log time for the next pass
         self._lift_not_before_ms = 0  # the earliest log time for the next attempt to lift the gap limit
         self._work_percent = WORK_PERCENT
+        self._duty_cycle = DutyCycle(context.clock, lambda: self._work_percent)
         self._tombstones_removed_before = 0  # tombstones below this offset have been removed
         self._submitted: Promise[Any] | None = None  # the result of the last submitted command
 
@@ -231,7 +219,6 @@ class LogCleaner:
         self._settings = settings if isinstance(settings, TopicSettings) else TopicSettings()
         self._rules = settings.rules.segments
         if self._compacts != before:
-            self._limits.resumed(GAPS_LIMIT)
             self._not_before_ms = 0
         return self._compacts
 
@@ -242,7 +229,6 @@ class LogCleaner:
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
-        self._limits.resumed(GAPS_LIMIT)
         self._tombstones_removed_before = 0
         self._not_before_ms = 0
         if self._submitted is not None:
@@ -252,7 +238,7 @@ class LogCleaner:
         """Lift the gap limit and start a compaction pass, if they are due."""
         if self._can_lift_limit and self._lift_not_before_ms <= log_time_ms:
             self._lift_not_before_ms = log_time_ms + PASS_INTERVAL_MS
-            self._post(Submit(retention.compact(b"", _LIFT_GAP_LIMIT)))  # removes no records
+            self._post(Submit(retention.compact(b"", lift_limit=True)))  # removes no records
         due_ms = self._pass_due_ms(log_time_ms)
         if due_ms is not None and due_ms <= log_time_ms:
             self._running = True
@@ -266,13 +252,13 @@ class LogCleaner:
 
     @property
     def _can_lift_limit(self) -> bool:
-        """Whether the cluster no longer needs GAPS_MAX, but this partition has gaps and is still limited.
+        """Whether this partition has gaps and is still limited.
 
-        Such gaps come from before an upgrade, or from deleted Redis stream entries.
+        Such gaps come from an old release, or from deleted Redis stream entries.
         """
         compacted = self._state.compaction
         has_had_gaps = compacted.end > 0
-        return has_had_gaps and not compacted.is_unlimited and self._features() >= LEVEL_7
+        return has_had_gaps and not compacted.is_unlimited
 
     def _pass_due_ms(self, log_time_ms: int) -> int | None:
         """Return the log time at which a pass is next due, or None if one is running or there is no work."""
@@ -332,11 +318,11 @@ class LogCleaner:
         return min(state.time_index.trim_point(log_time_ms, lag_ms, None), state.last_stable_offset)
 
     async def _run(self, term: int, log_time_ms: int) -> None:
-        delay_ms = PASS_INTERVAL_MAX_MS  # until the next pass, if this one fails or is incomplete
+        delay_ms = PASS_INTERVAL_MAX_MS  # until the next pass, if this one fails
         try:
             async with self._lock:
-                if await self._pass(term, log_time_ms):
-                    delay_ms = PASS_INTERVAL_MS
+                await self._pass(term, log_time_ms)
+            delay_ms = PASS_INTERVAL_MS
         except PlaitError as error:  # leadership or settings changed, or storage failed (reported separately)
             _logger.info("compaction ended", partition=self._name, reason=str(error))
         finally:
@@ -345,8 +331,8 @@ class LogCleaner:
             self._not_before_ms = log_time_ms + delay_ms if is_same_term else 0
             self._done()
 
-    async def _pass(self, term: int, log_time_ms: int) -> bool:
-        """Compact the log once. Return False if GAPS_MAX, the limit on offset gaps, kept it from finishing."""
+    async def _pass(self, term: int, log_time_ms: int) -> None:
+        """Compact the log once."""
         state = self._state
         pass_settings = self._settings
         tombstone_cutoff_ms = log_time_ms - pass_settings.tombstone_ms
@@ -358,34 +344,22 @@ class LogCleaner:
         # Sweep the log from its start to `until`, which is as far as the offset map reaches.
         offset = state.start_offset
         tombstones = 0
-        skipped = 0  # the ranges that the gap limit has kept from being removed
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
             # Nothing supersedes the last record, but it may be an expired tombstone, so exempt it from expiry.
-            swept = await self._run_throttled(offset_map.sweep, chunk, until, min(expired_before, last_offset))
+            swept = await self._offload(offset_map.sweep, chunk, until, min(expired_before, last_offset))
             tombstones += swept.tombstones
             # Remove an aborted batch only if all of it lies before both the last record and `until`.
             aborted = [(low, high) for low, high in chunk.aborted if high < min(last_offset, until)]
             obsolete = normalize((*swept.removable, *aborted))
-            to_remove = self._within_gap_limit(obsolete, chunk.kept)
-            skipped += len(obsolete) - len(to_remove)
+            to_remove = intersect(obsolete, list(chunk.kept))
             if to_remove:
                 _, highest = to_remove[-1]
                 assert highest < until, "a pass must not remove a record beyond its offset map"
-                if self._features() >= LEVEL_7:
-                    command = retention.compact(pack_ranges(to_remove), _LIFT_GAP_LIMIT)
-                else:
-                    command = retention.compact(pack_ranges(to_remove))
-                await self._submit(term, pass_settings, command)
-        if skipped:
-            _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compaction.gaps)
-            self._limits.paused(GAPS_LIMIT, f"compaction stops at {GAPS_MAX:,} gaps until every node is upgraded")
-            return False
-        self._limits.resumed(GAPS_LIMIT)
+                await self._submit(term, pass_settings, retention.compact(pack_ranges(to_remove), lift_limit=True))
         await self._submit(term, pass_settings, retention.compacted(until, tombstones, tombstone_cutoff_ms))
         self._tombstones_removed_before = expired_before
         await self._trim_to_size(term, pass_settings, until)
-        return True
 
     async def _trim_to_size(self, term: int, pass_settings: TopicSettings, until: int) -> None:
         """Apply `retention_bytes` to the size after compaction, as Kafka does. This reads the log again."""
@@ -405,7 +379,7 @@ class LogCleaner:
         sizes: list[tuple[int, int]] = []  # (end offset, bytes) of each chunk
         while (chunk := await self._read(term, offset, until)) is not None:
             offset = chunk.end
-            sizes.append((offset, await self._run_throttled(_kept_bytes, chunk.entries, chunk.kept)))
+            sizes.append((offset, await self._offload(_kept_bytes, chunk.entries, chunk.kept)))
         # Trim the oldest chunks for as long as what remains still reaches the limit.
         uncompacted_bytes = state.time_index.bytes_between(offset, state.next_offset)
         rest_bytes = sum(size for _, size in sizes) + uncompacted_bytes
@@ -428,7 +402,7 @@ class LogCleaner:
             chunk = await self._read(term, offset, until)
             if chunk is None:
                 break
-            offset = await self._run_throttled(keys.index, chunk, until)
+            offset = await self._offload(keys.index, chunk, until)
         complete_until = offset if keys.full else until
         return keys, complete_until
 
@@ -474,29 +448,5 @@ class LogCleaner:
         self._post(message)
         await message.promise.wait()
 
-    async def _run_throttled(self, work: Callable[..., Any], *args: Any) -> Any:
-        """Run `work` in a thread, then sleep long enough to stay within the pass's share of the time."""
-        started_ns = self._clock.monotonic_ns()
-        result = await self._tasks.offload(THREAD_QUEUE, partial(work, *args))
-        now_ns = self._clock.monotonic_ns()
-        percent = self._work_percent
-        await self._clock.sleep_until(now_ns + (now_ns - started_ns) * (100 - percent) // percent)
-        return result
-
-    def _within_gap_limit(self, removable: list[Range], kept: Sequence[Range]) -> list[Range]:
-        """Choose ranges to remove. Where GAPS_MAX applies, prefer those next to a gap, then the longest."""
-        candidates = intersect(removable, list(kept))
-        room = GAPS_MAX - self._state.compaction.gaps
-        if len(candidates) <= room or self._features() >= LEVEL_7:
-            return candidates
-        # There is a gap between each two kept ranges. These are the offsets that touch one.
-        after_gap = {first for first, _ in kept[1:]}
-        before_gap = {last for _, last in kept[:-1]}
-        widening: list[Range] = []  # these only make an existing gap longer
-        new_gaps: list[Range] = []
-        for first, last in candidates:
-            if first in after_gap or last in before_gap:
-                widening.append((first, last))
-            else:
-                new_gaps.append((first, last))
-        return sorted(widening + nlargest(max(0, room), new_gaps, key=_length))
+    async def _offload(self, work: Callable[..., Any], *args: Any) -> Any:
+        return await self._duty_cycle.run(self._tasks.offload(THREAD_QUEUE, partial(work, *args)))

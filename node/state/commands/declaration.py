@@ -7,13 +7,14 @@ added later. It declares its feature level in `arguments`, as does one that is n
 A handler's lease id is unique to the command's place in the log. Only handlers that create a lease use it.
 
 The decorator replaces the handler's name with a builder. So `leases.ack(subscription, items)` applies nothing: it
-returns `[2, subscription, items]` for the leader to propose.
+returns `[2, subscription, items]` for the leader to propose. A builder also takes keywords, unless the handler
+ends its parameters with `/`. The command ends with the last argument that was given.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import wraps
+from functools import cache, wraps
 from inspect import Parameter, signature
 from typing import Any, Concatenate, ParamSpec, Protocol, cast
 
@@ -53,7 +54,7 @@ class Builder(Protocol[P]):
 
     number: int
 
-    def __call__(self, *arguments: P.args, **_: P.kwargs) -> list[Any]: ...
+    def __call__(self, *arguments: P.args, **keywords: P.kwargs) -> list[Any]: ...
 
 
 DECLARATIONS: dict[int, Declaration] = {}
@@ -79,7 +80,9 @@ def command(
         KINDS[number] = Kind(handler.__name__, since, arguments_row(handler, arguments or {}, skipped=3))
 
         @wraps(handler)
-        def build(*values: Any) -> list[Any]:
+        def build(*values: Any, **keywords: Any) -> list[Any]:
+            if keywords:
+                return [number, *values, *_in_order(_parameters(handler)[len(values) :], keywords)]
             return [number, *values]
 
         builder = cast(Builder[P], build)
@@ -87,6 +90,24 @@ def command(
         return builder
 
     return register
+
+
+@cache
+def _parameters(handler: Callable[..., Any]) -> list[Parameter]:
+    """Return the parameters of a handler that are in the log."""
+    return list(signature(handler).parameters.values())[3:]
+
+
+def _in_order(parameters: Sequence[Parameter], keywords: dict[str, Any]) -> list[Any]:
+    """Turn keyword arguments into positional ones. An argument that is skipped gets its default."""
+    values = []
+    for parameter in parameters:
+        value = keywords.pop(parameter.name, parameter.default)
+        assert value is not Parameter.empty, f"the argument {parameter.name} is missing"
+        values.append(value)
+        if not keywords:
+            return values
+    raise TypeError(f"unexpected arguments: {', '.join(keywords)}")
 
 
 def arguments_row(handler: Callable[..., Any], rules: Mapping[str, Rule], skipped: int) -> Row:

@@ -38,7 +38,6 @@ def lease(
     ranges: Ranges,
     whole_groups: bool = False,
     large: bool = False,
-    /,
 ) -> tuple[int, list[tuple[int, int, int]]]:
     """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges.
 

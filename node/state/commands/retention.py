@@ -53,7 +53,7 @@ def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
 
 
 @command(55, since=5, arguments={"ranges": PLAIN, "lift_limit": 7})
-def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False, /) -> None:
+def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False) -> None:
     """Record the packed ranges that compaction removed, as gaps in the log.
 
     Nodes below feature level 7 need a limit on the number of gaps. `lift_limit` removes that limit.

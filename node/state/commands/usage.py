@@ -8,13 +8,13 @@ from node.state.commands.interface import State
 
 
 @command(31, since=5, arguments={"consumer": OWNER_LEVELS})
-def attach(state: State, _: int, log_time_ms: int, consumer: str, exclusive: bool, /) -> int:
+def attach(state: State, _: int, log_time_ms: int, consumer: str, exclusive: bool) -> int:
     """Register a consumer of the queue."""
     return state.usage.attach(log_time_ms, consumer, exclusive)
 
 
 @command(32, since=5)
-def unused(state: State, _: int, log_time_ms: int, served_ms: int, limit_ms: int, /) -> bool:
+def unused(state: State, _: int, log_time_ms: int, served_ms: int, limit_ms: int) -> bool:
     """Add to the queue's idle time, and expire the queue at the limit."""
     return state.usage.count_idle(log_time_ms, served_ms, limit_ms)
 

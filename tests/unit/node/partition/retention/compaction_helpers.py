@@ -9,8 +9,6 @@ from typing import Any, cast
 import trio
 import trio.testing
 
-from cluster.admission.limit_log import LimitCounts, LimitLog
-from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import TopicSettings
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
@@ -35,11 +33,7 @@ class Context:
     tasks: Tasks
     clock: Clock
     compaction_lock: trio.Lock = field(default_factory=trio.Lock)
-    level: int = LEVEL_7
     throttle: None = None
-
-    def features(self) -> int:
-        return self.level
 
 
 class World:
@@ -56,9 +50,7 @@ class World:
         self.context = Context(environment.tasks, environment.clock)
         context = cast(PartitionContext, self.context)
         log = cast(GroupLog, self.log)
-        self.limit_counts = LimitCounts()
-        limits = LimitLog(self.limit_counts, environment.clock.monotonic_ns)
-        self.cleaner = LogCleaner("p/0", self.state, log, context, limits, self.take, lambda: self._done.set())
+        self.cleaner = LogCleaner("p/0", self.state, log, context, self.take, lambda: self._done.set())
         self.cleaner.apply_settings(settings)
         self.cleaner.set_term(1)
 

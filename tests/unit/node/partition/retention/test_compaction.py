@@ -12,11 +12,11 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import TopicSettings
 from node.partition.retention import compaction as cleaning
 from node.records.validation import check_keys
 from node.state import compaction
+from node.state.commands import retention
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.errors import BatchInvalid
@@ -162,37 +162,16 @@ def test_more_keys_than_fit_into_memory_take_more_passes() -> None:
     assert world.pairs() == [(f"key {at}", b"4") for at in range(20)]
 
 
-async def test_gap_limit_prefers_the_longest_gaps_until_the_upgrade(
-    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(cleaning, "GAPS_MAX", 2)
+async def test_leader_lifts_the_gap_limit_of_a_partition_from_an_old_release(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        world = World(nursery, settings())
-        world.context.level = LEVEL_7 - 1
-        old = [
-            ("a", b"1"),
-            ("x", b"1"),
-            ("a", b"1"),
-            ("a", b"1"),
-            ("y", b"1"),
-            ("a", b"1"),
-            ("a", b"1"),
-            ("z", b"1"),
-        ]
-        world.publish(*old, ("a", b"2"))
+        world = World(nursery, TopicSettings())
+        world.publish(("a", b"1"), ("a", b"2"))
+        assert world.cleaner.due_ms(world.stamp_ms) is None
+        world.submit(retention.compact(compaction.pack_ranges([(0, 0)])))
+        assert world.cleaner.due_ms(world.stamp_ms) == world.stamp_ms
         await world.compact()
-        assert world.pairs() == [("a", b"1"), ("x", b"1"), ("y", b"1"), ("z", b"1"), ("a", b"2")]
-        assert world.state.compaction.until == 0, (
-            "the pass is incomplete: removing tombstones would resurrect old values"
-        )
-        await world.compact()
-        assert len(world.state.compaction.snapshot()) == 4, "the format of the releases"
-        assert world.limit_counts == {"compaction_gaps": 1}
-        world.context.level = LEVEL_7
-        world.stamp_ms += cleaning.PASS_INTERVAL_MAX_MS
-        await world.compact()
-        assert world.pairs() == [("x", b"1"), ("y", b"1"), ("z", b"1"), ("a", b"2")]
         assert world.state.compaction.is_unlimited
+        assert world.pairs() == [("a", b"2")]
 
 
 def test_records_without_a_key_are_refused() -> None:
