@@ -41,7 +41,7 @@ class RecordAttributes(NamedTuple):
     expires_at_ms: int = 0
     """The log time at which the records expire, or 0 for no TTL."""
     priority: int = 0
-    """From 0 to 255; above 9 it needs LEVEL_7. Higher priorities are delivered first."""
+    """From 0 to 255. Higher priorities are delivered first."""
     group: str = ""
     """The message group, if any. A group's records are leased one at a time, in order."""
     dedup: str = ""
@@ -49,9 +49,9 @@ class RecordAttributes(NamedTuple):
     dedup_until_ms: int = 0
     """The log time at which the deduplication id is forgotten, or KNOWN_DUPLICATE."""
     message_id: str = ""
-    """What the deduplication table reports to the publishers of duplicates. Needs LEVEL_6."""
+    """What the deduplication table reports to the publishers of duplicates."""
     size_bytes: int = 0
-    """The body size of each record, if the queue limits the bytes of its ready messages. Needs LEVEL_7."""
+    """The body size of each record, if the queue limits the bytes of its ready messages."""
 
     @property
     def is_plain(self) -> bool:
@@ -269,7 +269,7 @@ class AttributeIndex:
     def snapshot(self) -> Steps[list[Any]]:
         """Encode the index for a snapshot, yielding between chunks so the event loop is not blocked."""
         tables = [self.schedule.snapshot(), self.expiry.snapshot()]
-        if self.sizes.records:  # left out if empty, because older nodes cannot read this table
+        if self.sizes.records:  # the format leaves this table out if it is empty
             tables.append(self.sizes.runs.freeze().packed(int))
         return _snapshot(self._orderings.freeze(), tables)
 

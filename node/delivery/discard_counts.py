@@ -51,8 +51,8 @@ class DiscardCounts:
     def collect(self, subscriptions: Mapping[str, SharedSubscription], *, replicated: bool) -> None:
         """Take the counts of the entry just applied.
 
-        `replicated` is False for an entry that older nodes may apply too. They count nothing, so adding it to the
-        totals would make replicas differ.
+        Replay only: `replicated` is False for an entry from before feature level 6. The nodes that applied it then
+        counted nothing, so adding it to the totals would make replicas differ.
         """
         for name, shared in subscriptions.items():
             while shared.dropped_now:
@@ -75,7 +75,7 @@ class DiscardCounts:
     def delete(self, name: str, shared: SharedSubscription, next_offset: int) -> None:
         """Count a deleted subscription's backlog as discarded, and forget its totals."""
         shared.dropped_now[DELETED] += shared.backlog_records(next_offset)
-        self.collect({name: shared}, replicated=False)
+        self.collect({name: shared}, replicated=True)
         self._totals.pop(name, None)
 
     def snapshot(self) -> dict[str, dict[str, int]]:

@@ -6,16 +6,16 @@ are derived from them. To keep these consistent, change a record's state by call
 
 Records from `end` on were never delivered, and need no state. Below `end`, each state has a kind, such as:
 
-- RETURNED: the record waits for delivery, even if that is its first. The state UNDELIVERED is RETURNED with no
-  deliveries yet. A record gets it if, for example, a later one is leased first.
+- READY: the record waits for delivery. UNDELIVERED is the READY state with no deliveries yet, which a record gets
+  if, for example, a later one is leased first.
 - DELAYED: it waits for a delay to end.
 - LEASED: a consumer has it, and has not yet settled (acked or rejected) it.
 - HELD: an open transaction locks it.
 
-A "run" is a range of consecutive records in one state. A record is "free" if it is RETURNED or DELAYED. It is
+A "run" is a range of consecutive records in one state. A record is "free" if it is READY or DELAYED. It is
 "reserved" once the leader has picked it for a lease or an eviction that the replicated state does not show yet.
 
-In a message group, records are delivered in order, so only the oldest, its "head", can be ready.
+In a message group, records are delivered in order, so only the oldest, its "head", is in the ready set.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from node.delivery.record_state import (
     KINDS,
     LEASED,
     NEVER_MS,
-    RETURNED,
+    READY,
     UNDELIVERED,
     RecordState,
     with_deadline,
@@ -58,9 +58,7 @@ acking every other record of a large lease turns each remaining record into a ru
 """
 
 LARGE_WINDOW_MAX = 50_000_000
-"""Replaces both limits where `large` is passed. The leader sets that flag in its commands from LEVEL_7 on, as long
-as its node has memory to spare.
-"""
+"""Replaces both limits where `large` is passed. The leader sets that flag while its node has memory to spare."""
 
 WINDOW_LIMIT = "unacknowledged_messages"
 """The name of these limits in `describe` and the metrics."""
@@ -127,14 +125,14 @@ class InflightWindow:
 
     def _reset_indexes(self) -> None:
         self.counts = [0] * KINDS  # record count by state kind
-        self.ready_bytes = 0  # body bytes of the RETURNED records that have a size
+        self.ready_bytes = 0  # body bytes of the READY records that have a size
         self.suspects = 0  # suspected poison messages, in any state
         self.leases = LeaseIndex()
-        self._free_from = 0  # search hint: no record below this offset is returned or delayed
+        self._free_from = 0  # search hint: no record below this offset is free
         # One key for each run whose lease or delay has a deadline: `deadline_ms << OFFSET_BITS | first offset`.
         # The smallest key is therefore that of the run that is due first.
         self._deadlines = SortedInts()
-        # Returned records that are not reserved. Not replicated, so no command's result may depend on this set.
+        # READY records that are not reserved. Not replicated, so no command's result may depend on this set.
         self.ready = ReadyQueue()
 
     def rebuild_indexes(self) -> Steps[None]:
@@ -145,7 +143,7 @@ class InflightWindow:
             self.counts[state.kind] += last - first + 1
             if state.suspicion:
                 self.suspects += last - first + 1
-            if state.kind == RETURNED or self.attributes.expiry.records:
+            if state.kind == READY or self.attributes.expiry.records:
                 yield from self._rebuild_ready_and_expiry(first, last, state)
             if number % STEP_ITEMS == 0:
                 yield
@@ -158,7 +156,7 @@ class InflightWindow:
         Adjacent records that expire at the same time share one timer, even across runs.
         """
         for low, high in self._rebuild_chunks(first, last):
-            if state.kind == RETURNED:
+            if state.kind == READY:
                 self.make_ready(low, high)
                 self.ready_bytes += self.attributes.sizes.bytes_within(low, high)
             if state.kind not in FREE:  # expiry is suspended until the record is requeued
@@ -262,13 +260,13 @@ class InflightWindow:
         """Return the offset about `runs` stored ranges after `first`, for splitting work into chunks."""
         return self.states.chunk_end(first, runs)
 
-    def returned_within(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Range]:
-        """Return the sorted offset ranges in first..last whose state is RETURNED (waiting for delivery)."""
-        returned: list[Range] = []
+    def ready_within(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Range]:
+        """Return the sorted ranges of READY records in first..last, including reserved and blocked ones."""
+        found: list[Range] = []
         for low, high, state in self.states.within(first, last):
-            if state.kind == RETURNED:
-                extend(returned, low, high)
-        return returned
+            if state.kind == READY:
+                extend(found, low, high)
+        return found
 
     def free_ranges(self, first: int, last: int) -> list[Range]:
         """Return the normalized ranges of free records in first..last, including those from `end` on.
@@ -290,11 +288,11 @@ class InflightWindow:
         """
         chosen: list[Range] = []
         remaining = limit
-        if self.counts[RETURNED] + self.counts[DELAYED]:
+        if self.counts[READY] + self.counts[DELAYED]:
             for low, high, state in self.states.runs_from(self._free_from):
                 if remaining <= 0 or budget <= 0:
                     break
-                if state.kind in (RETURNED, DELAYED):
+                if state.kind in (READY, DELAYED):
                     if not chosen:  # this is the oldest free run, so the next search can start here
                         self._free_from = low
                     high, cost = self.chunk(low, min(high, low + remaining - 1), budget)
@@ -350,7 +348,7 @@ class InflightWindow:
     def leasable(self, log_time_ms: int, first: int, last: int) -> Iterator[Run]:
         """Yield the parts of first..last that await delivery, unless expired or blocked by a message group."""
         for low, high, state in self.states.within(first, last):
-            if state.kind == RETURNED:
+            if state.kind == READY:
                 if not self.attributes:
                     yield low, high, state
                 else:
@@ -387,7 +385,7 @@ class InflightWindow:
         for group, _, _ in attributes.grouped(head, head):  # runs once, or not at all if `head` has no group
             for offset in attributes.groups.after_head(group):
                 state = self.states.get(offset)
-                if state is None or state.kind != RETURNED or state.suspicion:
+                if state is None or state.kind != READY or state.suspicion:
                     return
                 if self.expires:
                     for _, _, expires_at_ms in attributes.expiry.within(offset, offset):
@@ -462,16 +460,16 @@ class InflightWindow:
     def offer_all(self) -> None:
         """Rebuild `ready` from all leasable records. Call this only when no offsets are reserved."""
         self.ready.clear()
-        returned = self.returned_within(0, self.filtered_until - 1)
+        waiting = self.ready_within(0, self.filtered_until - 1)
         if not self.attributes:
-            self.ready.default_level.fill(returned)
+            self.ready.default_level.fill(waiting)
             return
-        for low, high in returned:
+        for low, high in waiting:
             self.make_ready(low, high)
 
     def offer(self, first: int, last: int) -> None:
         """Make the available records in first..last deliverable again after their reservation ends."""
-        for low, high in self.returned_within(first, last):
+        for low, high in self.ready_within(first, last):
             self.make_ready(low, high)
 
     def advance_filter(self, offset: int) -> None:
@@ -534,7 +532,7 @@ class InflightWindow:
             # `attributes.records` counts the records with a priority or a message group, so 0 means no groups.
             if self.attributes.records and not is_sqs_owner(state.consumer):
                 self._unlock_groups(first, last)
-        elif state.kind == RETURNED:
+        elif state.kind == READY:
             if not self.attributes:
                 self.ready.remove(first, last)
                 return
@@ -542,6 +540,12 @@ class InflightWindow:
                 self.ready_bytes -= self.attributes.sizes.bytes_within(first, last)
             for low, high, priority in self.attributes.priority_runs(first, last):
                 self.ready.remove_at_priority(priority, low, high)
+
+    def withdraw(self, first: int, last: int, state: RecordState) -> None:
+        """Like `leave`, for records that are removed without a delivery, even before their delay has ended."""
+        if state.kind == DELAYED:  # shortly before a delay ends, `anticipate_due` adds the record to `ready`
+            self.ready.remove(first, last)
+        self.leave(first, last, state)
 
     def enter(self, first: int, last: int, state: RecordState) -> None:
         """Put records into a state. For LEASED records, the caller must also add the lease to `leases`."""
@@ -553,7 +557,7 @@ class InflightWindow:
             self._free_from = min(self._free_from, first)
             if self.attributes.expiry.records:  # the TTL may have passed while they were leased
                 self.attributes.expiry.resume(first, last)
-        if state.kind == RETURNED:
+        if state.kind == READY:
             self.make_ready(first, last)
             if self.attributes.sizes.records:
                 self.ready_bytes += self.attributes.sizes.bytes_within(first, last)
@@ -574,7 +578,7 @@ class InflightWindow:
 
     def enter_ready(self, first: int, last: int, priority: int) -> None:
         """Add new records without a message group as ready for delivery. Faster than `enter`."""
-        self.counts[RETURNED] += last - first + 1
+        self.counts[READY] += last - first + 1
         self._free_from = min(self._free_from, first)
         self.states.assign(first, last, UNDELIVERED)
         # Beyond the window, these records counted as available at priority 0. Any other priority is a change.
@@ -596,7 +600,7 @@ class InflightWindow:
             return
         for head in self.attributes.remove(first, last):
             state = self.states.get(head)
-            if state is not None and state.kind == RETURNED:
+            if state is not None and state.kind == READY:
                 self.make_ready(head, head)
 
     def set_deadline(self, first: int, last: int, state: RecordState, until_ms: int) -> None:
@@ -631,19 +635,40 @@ class InflightWindow:
         if following is not None and following.until_ms == until_ms:
             self._deadlines.add(deadline_bits | (last + 1))  # the rest of the run needs its own key
 
-    def fill_to(self, offset: int) -> None:
-        """Track the records from `end` up to `offset` as UNDELIVERED, before the caller moves `end` past them."""
-        if self.end < offset:
-            self.enter(self.end, offset - 1, UNDELIVERED)
+    def extend_over(self, first: int, last: int) -> None:
+        """Move `end` past first..last, which lie beyond it. They count as done, unless the caller `enter`s them.
+
+        The records that `end` skips on the way become UNDELIVERED.
+        """
+        if self.end < first:
+            self.enter(self.end, first - 1, UNDELIVERED)
+        self.end = last + 1
+
+    def track_through(self, last: int) -> None:
+        """Give every unsettled record up to `last` a state. Those beyond the window become UNDELIVERED."""
+        if self.end <= last:
+            self.enter(self.end, last, UNDELIVERED)
+            self.end = last + 1
+
+    def trim(self, start_offset: int) -> int:
+        """Forget the records before `start_offset`, and return how many of them were unsettled."""
+        if start_offset <= self.floor:
+            return 0
+        count = max(0, start_offset - self.end)
+        for low, high, state in self.states.within(0, start_offset - 1):
+            self.leave(low, high, state)
+            count += high - low + 1
+        self.ready.remove(0, start_offset - 1)  # leaving a lease may have unlocked a message group
+        self.finish(0, start_offset - 1)
+        self.end = max(self.end, start_offset)
+        return count
 
     def set_sizes(self, runs: Sequence[Sequence[int]], last: int) -> None:
         """Record the body sizes of the unsettled records up to `last` that have none yet.
 
         `runs` is sorted, and each of its items is (first offset, last offset, body size of each record).
         """
-        if last >= self.end:
-            self.fill_to(last + 1)
-            self.end = last + 1
+        self.track_through(last)
         lowest, _, _ = runs[0]
         lasts = [run_last for _, run_last, _ in runs]
         for low, high, state in self.states.within(lowest, last):
@@ -656,7 +681,7 @@ class InflightWindow:
                     if first > stop:
                         break
                     sizes.add(max(first, start), min(run_last, stop), size_bytes)
-            if state.kind == RETURNED:
+            if state.kind == READY:
                 self.ready_bytes += sizes.total_bytes - before_bytes
 
     def lower_end(self) -> None:

@@ -4,8 +4,7 @@ Rule: overflow removes only records that wait for delivery or for the end of a d
 leased, locked by a transaction, or already being dead-lettered.
 
 A subscription's `window` stores the states of its unsettled records, from offset `floor` to `end`. Records from
-`end` on were never delivered, and have no stored state. The state kind RETURNED covers every record that is ready
-for delivery, even its first. Before a record changes state, `window.leave` removes it from the old one's indexes.
+`end` on were never delivered, and have no stored state.
 
 `window.oldest_free` returns the offset ranges of the oldest records that overflow may remove.
 """
@@ -14,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from node.delivery.record_state import DELAYED, OVERFLOW, RETURNED, UNDELIVERED
+from node.delivery.record_state import DELAYED, OVERFLOW, READY, UNDELIVERED
 from node.delivery.subscription import SharedSubscription
 
 EVICT_RUNS_MAX = 100
@@ -33,15 +32,12 @@ def dead_letter_oldest(shared: SharedSubscription, log_time_ms: int, limit: int,
     chosen = window.oldest_free(limit, next_offset)
     for first, last in chosen:
         for low, high, state in window.states.within(first, last):
-            # Shortly before a delay ends, the leader already adds the record to `ready`, so remove it there too.
-            if state.kind == DELAYED:
-                window.ready.remove(low, high)
-            assert state.kind in (RETURNED, DELAYED), "overflow must not take a leased or locked record"
-            window.leave(low, high, state)
+            assert state.kind in (READY, DELAYED), "overflow must not take a leased or locked record"
+            window.withdraw(low, high, state)
             shared.dead_letter(low, high, state, OVERFLOW)
         if last >= window.end:  # these records have no stored state, so the loop above did not find them
             first = max(first, window.end)
-            window.end = last + 1
+            window.extend_over(first, last)
             shared.dead_letter(first, last, UNDELIVERED, OVERFLOW)
     return sum(last - first + 1 for first, last in chosen)
 
@@ -53,14 +49,12 @@ def evict(
     window = shared.window
     dropped = 0
     for first, last in ranges:
-        if last >= window.end:  # extend the window, so that all of these records have a state
-            window.fill_to(last + 1)
-            window.end = last + 1
+        window.track_through(last)
         for low, high, state in window.states.within(first, last):
-            if state.kind == RETURNED and dead_letters:
+            if state.kind == READY and dead_letters:
                 window.leave(low, high, state)
                 shared.dead_letter(low, high, state, OVERFLOW)
-            elif state.kind == RETURNED:
+            elif state.kind == READY:
                 dropped += shared.drop(log_time_ms, first=low, last=high)
     return dropped
 

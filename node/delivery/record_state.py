@@ -13,14 +13,14 @@ NEVER_MS = 1 << 62
 """A deadline that is never reached. Such a lease lasts until it is settled or its consumer disconnects."""
 
 LEASED = 1
-RETURNED = 2
+READY = 2
 """The record waits for delivery: it was requeued, or has not been delivered yet."""
 DELAYED = 3
 DEAD_LETTER_PENDING = 4
 """The record is being moved to a dead-letter queue or a redrive target, and cannot be leased."""
 HELD = 5
 """The record is locked by an open transaction (node/delivery/transaction_locks.py), and cannot be leased."""
-FREE = (RETURNED, DELAYED)
+FREE = (READY, DELAYED)
 """The kinds that are not leased, locked or being moved. Only these records can expire."""
 KINDS = 6
 """The size of a list indexed by kind. Kind 0 is unused."""
@@ -70,7 +70,7 @@ class RecordState(NamedTuple):
         )
 
     def to_snapshot(self) -> list[int | str]:
-        """Return the fields as a list, omitting `excused` and `suspicion` if both are 0, as older nodes expect."""
+        """Return the fields as a list, omitting `excused` and `suspicion` if both are 0."""
         return list(self if self.excused or self.suspicion else self[:-2])
 
 
@@ -84,7 +84,7 @@ class Blame(IntEnum):
     """Which lost leases count toward `max_deliveries`."""
 
     ALL = 0
-    """Every delivery counts. Used when the consumer closed without settling, and before feature level 6."""
+    """Every delivery counts. Used when the consumer closed without settling."""
     NONE = 1
     """No delivery counts, because the broker ended the leases."""
     SOLE = 2
@@ -96,7 +96,7 @@ class Blame(IntEnum):
     KEEP = 4
     """The consumer was cancelled. It keeps the records that it has seen, and the others are requeued uncounted."""
     CANCELLED = 5
-    """Like KEEP, and the queue's next single active consumer need not wait for the kept records. Needs LEVEL_7."""
+    """Like KEEP, and the queue's next single active consumer need not wait for the kept records."""
 
 
 class Loss(NamedTuple):
@@ -115,7 +115,7 @@ EXCUSED = Loss(Blame.NONE)
 CRASHED = Loss(Blame.SOLE)
 
 
-UNDELIVERED = RecordState(RETURNED, deliveries=0, first_delivery_ms=0)
+UNDELIVERED = RecordState(READY, deliveries=0, first_delivery_ms=0)
 """A record that was never delivered but is in the window, for example because a later one was leased first."""
 PUBLISHING = RecordState(HELD, deliveries=0, first_delivery_ms=0)
 """Published in a transaction that has not ended."""
@@ -163,7 +163,7 @@ class DeliveryRules(NamedTuple):
         return self._replace(**supported)
 
     def encoded(self) -> list[int | str]:
-        """Return the fields as a list. Unused parts at the end are left out, as older nodes do not know them."""
+        """Return the fields as a list. Unused parts at the end are left out, as the last release may lack them."""
         return _RULE_LAYOUT.encode(self)
 
 
@@ -226,7 +226,7 @@ def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_deli
         kind = DELAYED
         until_ms = min(log_time_ms + delay_ms, NEVER_MS)
     else:
-        kind = RETURNED
+        kind = READY
         until_ms = NEVER_MS
     return RecordState(kind, deliveries, first_ms, until_ms, excused=state.excused, suspicion=state.suspicion)
 
@@ -240,7 +240,7 @@ def moving_state(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
 def unmoved_state(state: RecordState) -> RecordState:
     """Return the state of a record whose move was cancelled, restoring any delay."""
     delay_end_ms = state.leased_ms  # saved there by `moving_state`
-    return state.with_kind(DELAYED, delay_end_ms) if delay_end_ms else state.with_kind(RETURNED)
+    return state.with_kind(DELAYED, delay_end_ms) if delay_end_ms else state.with_kind(READY)
 
 
 def pending(first: int, last: int, state: RecordState, log_time_ms: int) -> Pending:

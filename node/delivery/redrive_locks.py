@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.delivery.history import REDRIVE_CANCELLED, REDRIVE_STARTED, REDRIVEN
-from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, FREE, UNDELIVERED, moving_state, unmoved_state
+from node.delivery.record_state import DEAD_LETTER_PENDING, FREE, UNDELIVERED, moving_state, unmoved_state
 from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, extend
 
@@ -17,18 +17,15 @@ def lock_for_redrive(shared: SharedSubscription, first: int, last: int) -> list[
     locked: list[Range] = []
     for low, high, state in window.states.within(first, last) if first <= last else ():
         if state.kind in FREE:
-            if state.kind == DELAYED:  # `anticipate_due` may have made it ready
-                window.ready.remove(low, high)
             times = window.attributes.schedule.within(low, high) or [(low, high, state.until_ms)]
-            window.leave(low, high, state)
+            window.withdraw(low, high, state)
             window.attributes.schedule.remove(low, high)
             for begin, end, until_ms in times:
                 window.enter(begin, end, moving_state(state, until_ms))
             extend(locked, low, high)
     first = max(first, window.end)
     if first <= last:
-        window.fill_to(first)
-        window.end = last + 1
+        window.extend_over(first, last)
         window.enter(first, last, moving_state(UNDELIVERED))
         extend(locked, first, last)
     for first, last in locked:

@@ -12,11 +12,10 @@ The window stores only unsettled records, as runs of equal state, so memory grow
 not with the backlog. The lowest available offset is leased first, so a returned record keeps its place. Records
 with a delay, TTL, priority or message group enter the window as soon as they are stored.
 
-A record below `end` that has no state is done. So before `end` jumps ahead, `window.fill_to(offset)` marks the
-records from `end` to below `offset` as undelivered. To change a record's state, call `window.leave` with the old
-state, and then `window.enter` with the new one, or `window.finish` if the record is done. `window.lower_end` moves
-`end` back over any undelivered records at the window's end. Such records have the kind RETURNED, like requeued
-ones, and scheduled records have the kind DELAYED.
+A record below `end` that has no state is done. So only the window moves `end`: forward in `extend_over` and
+`track_through`, and back over undelivered records in `lower_end`. To change a record's state, call `window.leave`
+with the old state, and then `window.enter` with the new one, or `window.finish` if the record is done. Undelivered
+and returned records have the kind READY, and scheduled ones the kind DELAYED.
 
 The state changes only through commands, each carrying the log time (milliseconds, never decreasing). Equal states
 have equal snapshots. The design follows rabbit_fifo's checkout and the share-partition state of KIP-932 (SPSO,
@@ -69,8 +68,8 @@ from node.delivery.record_state import (
     LEASED,
     NEVER_MS,
     PUBLISHING,
+    READY,
     REJECTED,
-    RETURNED,
     SCHEDULED,
     SUSPICION_MAX,
     UNDELIVERED,
@@ -98,7 +97,7 @@ LIST_RANGES_MAX = 1_000
 PENDING_RUNS_MAX = 1_000
 """Maximum offset ranges in one listing of unacknowledged records."""
 
-SOFTLY_DELIVERED = RecordState(RETURNED, deliveries=1, first_delivery_ms=0)
+SOFTLY_DELIVERED = RecordState(READY, deliveries=1, first_delivery_ms=0)
 """The state that tracing shows for a record acked under an unreplicated lease, whose consumer is unknown."""
 
 LeaseItem = Sequence[int]
@@ -170,8 +169,7 @@ class SharedSubscription:
         last = attrs.last
         delayed = attrs.deliver_at_ms > log_time_ms
         if delayed or attrs.priority or attrs.group or attrs.expires_at_ms or attrs.size_bytes:
-            window.fill_to(first)
-            window.end = last + 1
+            window.extend_over(first, last)
             window.own_attributes().add(attrs)
             if delayed:
                 window.attributes.schedule.add(first, last, attrs.deliver_at_ms)
@@ -185,8 +183,7 @@ class SharedSubscription:
     def skip(self, first: int, last: int, reason: int = DUPLICATE) -> None:
         """Mark just-appended records as done without delivering them. `reason` is the history event."""
         self.history.record(reason, first, last)
-        self.window.fill_to(first)
-        self.window.end = last + 1
+        self.window.extend_over(first, last)
 
     def lease(
         self,
@@ -232,8 +229,7 @@ class SharedSubscription:
             # The part beyond the window is leased only as far as it fits.
             last = min(last, first + window.free_capacity(large) - 1)
             if first <= last:
-                window.fill_to(first)
-                window.end = last + 1
+                window.extend_over(first, last)
                 leased = RecordState(LEASED, 1, log_time_ms, until_ms, lease_id, consumer, log_time_ms)
                 window.enter(first, last, leased)
                 granted.append((first, last, 1))
@@ -299,9 +295,7 @@ class SharedSubscription:
         """
         wanted = normalize((first, last) for first, last in ranges)
         _, highest = wanted[-1]
-        if highest >= self.window.end:
-            self.window.fill_to(highest + 1)
-            self.window.end = highest + 1
+        self.window.track_through(highest)
         self.lease(leased_ms, lease_id, consumer, wanted, lease_ms, late=True)
 
     def _without_uncommitted(self, granted: list[Leased]) -> list[Leased]:
@@ -334,8 +328,8 @@ class SharedSubscription:
             runs.append((max(first, window.end), last, UNDELIVERED))
         for low, high, state in runs:
             if low >= window.end:
-                window.end = high + 1
-            elif state.kind in (LEASED, RETURNED):
+                window.extend_over(low, high)
+            elif state.kind in (LEASED, READY):
                 window.leave(low, high, state)
             else:
                 continue  # delayed, HELD and dead-letter-pending records keep their state
@@ -360,7 +354,7 @@ class SharedSubscription:
     def ack_soft(self, log_time_ms: int, items: Iterable[LeaseItem]) -> Settled:
         """Acknowledge records delivered under soft leases, which exist only in the leader's memory.
 
-        The replicated state does not show these leases, so the records look RETURNED or never delivered.
+        The replicated state does not show these leases, so the records look READY.
         """
         window = self.window
         count = 0
@@ -369,7 +363,7 @@ class SharedSubscription:
             acked: list[Range] = []
             in_window = window.states.within(first, last) if first < window.end else ()
             for low, high, state in in_window:
-                if state.kind == RETURNED:
+                if state.kind == READY:
                     self.history.ack(log_time_ms, low, high, state if state.deliveries else SOFTLY_DELIVERED)
                     window.leave(low, high, state)
                     window.finish(low, high)
@@ -377,8 +371,7 @@ class SharedSubscription:
             if last >= window.end:
                 low = max(first, window.end)
                 self.history.ack(log_time_ms, low, last, SOFTLY_DELIVERED)
-                window.fill_to(low)
-                window.end = last + 1
+                window.extend_over(low, last)
                 extend(acked, low, last)
             count += sum(high - low + 1 for low, high in acked)
             if acked != [(first, last)]:
@@ -604,7 +597,7 @@ class SharedSubscription:
         window = self.window
         for low, high, when_ms in list(window.attributes.expiry.within(first, last)):
             for begin, end, state in window.runs(max(low, first), min(high, last)):
-                if when_ms <= until_ms and state.kind == RETURNED:
+                if when_ms <= until_ms and state.kind == READY:
                     window.leave(begin, end, state)
                     self.dead_letter_or_discard(begin, end, state, EXPIRED)
 
@@ -723,7 +716,7 @@ class SharedSubscription:
             if state.kind == DEAD_LETTER_PENDING:
                 self.history.record(REQUEUED, low, high, state)
                 self.window.leave(low, high, state)
-                self.window.enter(low, high, state.with_kind(RETURNED))
+                self.window.enter(low, high, state.with_kind(READY))
 
     def drop(self, log_time_ms: int, last: int, first: int = 0, leased: bool = False) -> int:
         """Discard the records in first..last without an ack, and return their number.
@@ -733,36 +726,23 @@ class SharedSubscription:
         """
         window = self.window
         count = 0
-        kinds = (RETURNED, DELAYED, LEASED) if leased else (RETURNED, DELAYED)
+        kinds = (READY, DELAYED, LEASED) if leased else (READY, DELAYED)
         for low, high, state in window.states.within(first, last):
             if state.kind in kinds:
-                if state.kind == DELAYED:  # `anticipate_due` may have made it ready
-                    window.ready.remove(low, high)
                 self.history.record(DROPPED, low, high, state)
-                window.leave(low, high, state)
+                window.withdraw(low, high, state)
                 window.finish(low, high)
                 count += high - low + 1
         first = max(first, window.end)
         if first <= last:
             self.history.record(DROPPED, first, last)
-            window.fill_to(first)
-            window.end = last + 1
+            window.extend_over(first, last)
             count += last - first + 1
         return count
 
     def trim(self, start_offset: int) -> int:
         """Forget the records before `start_offset`, and return how many of them were unsettled."""
-        window = self.window
-        if start_offset <= window.floor:
-            return 0
-        count = max(0, start_offset - window.end)
-        for low, high, state in window.states.within(0, start_offset - 1):
-            window.leave(low, high, state)
-            count += high - low + 1
-        window.ready.remove(0, start_offset - 1)  # leaving a lease may have unlocked a message group
-        window.finish(0, start_offset - 1)
-        window.end = max(window.end, start_offset)
-        return count
+        return self.window.trim(start_offset)
 
     def seek(self, offset: int) -> None:
         """Restart at `offset`: earlier records are done, later ones are undelivered, and all leases are lost."""
@@ -847,7 +827,7 @@ class SharedSubscription:
             window.floor,
             window.end,
             records[LEASED],
-            records[RETURNED],
+            records[READY],
             records[DELAYED],
             records[DEAD_LETTER_PENDING],
             len(window.states),

@@ -23,8 +23,7 @@ def lock_published(
 ) -> None:
     """Lock records that a transaction just appended to the log."""
     window = shared.window
-    window.fill_to(first)
-    window.end = last + 1
+    window.extend_over(first, last)
     for attrs in attributes:
         window.own_attributes().add(attrs)
         window.attributes.expiry.suspend(attrs.first, attrs.last)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from node.delivery.lease_owners import counts_every_timeout, sqs_owner
-from node.delivery.record_state import DELIVERIES, LEASED, RETURNED
+from node.delivery.record_state import DELIVERIES, LEASED, READY
 from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
 from node.structures.ranges import Range, normalize, subtract
 
@@ -32,7 +32,7 @@ def set_visibility(
                     shared.extend(log_time_ms, held, hidden_ms)
                 else:
                     shared.return_(log_time_ms, held)
-            elif state.kind != RETURNED or not state.deliveries:
+            elif state.kind != READY or not state.deliveries:
                 continue
             elif hidden_ms:
                 lease = window.leases.by_id.get(lease_id)
@@ -51,10 +51,10 @@ def set_visibility(
 def dead_letter_exhausted(shared: SharedSubscription, ranges: Sequence[Sequence[int]]) -> None:
     """Dead-letter the records in `ranges` that are about to be leased, but have reached `max_deliveries`."""
     window, limit = shared.window, shared.rules.max_deliveries
-    if not (limit and window.counts[RETURNED]):
+    if not (limit and window.counts[READY]):
         return
     for first, last in ranges:
         for low, high, state in window.runs(first, last):
-            if state.kind == RETURNED and state.deliveries - state.excused >= limit:
+            if state.kind == READY and state.deliveries - state.excused >= limit:
                 window.leave(low, high, state)
                 shared.dead_letter_or_discard(low, high, state, DELIVERIES)

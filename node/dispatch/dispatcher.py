@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from cluster.model.features import LEVEL_6
 from node.delivery.inflight_window import InflightWindow
 from node.delivery.lease_owners import is_connection, is_node_owner
-from node.delivery.record_state import HELD, RETURNED
+from node.delivery.record_state import HELD, READY
 from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, LeasedRun, Reservation
@@ -578,8 +578,8 @@ class Dispatcher:
             return pool.selector.choose_groups(limit, proposed_next, self._ranges_left, self.now_ms)
         # A consumer with `batch_records_max` handles its records as one batch, so they all fail together. A record
         # that is near its delivery limit must therefore go into a smaller batch. Such a record has been delivered
-        # before (RETURNED), so it is either reserved for this consumer already, or in `window.ready`.
-        may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[RETURNED]
+        # before, so it is in the window: either reserved for this consumer already, or in `window.ready`.
+        may_have_failed = pool.shared.rules.max_deliveries and pool.shared.window.counts[READY]
         may_shrink = consumer.batch_records_max and may_have_failed
         if may_shrink and (consumer.reserved or pool.shared.window.ready.count):
             if pool.shared.fair is not None:

@@ -14,7 +14,7 @@ import trio
 from cluster.admission.limit_log import limit_code
 from cluster.admission.limits import Backlog
 from node.delivery.inflight_window import WINDOW_LIMIT, InflightWindow
-from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, RETURNED, UNDELIVERED
+from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, READY, UNDELIVERED
 from node.partition.actor import Partition
 from node.partition.consuming.tenant_scan import TENANT_LIMIT
 from node.partition.counts import count_subscription, count_unread, first_unread
@@ -156,9 +156,8 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_set
     if is_stalled:
         if has_ready and dispatcher.is_out_of_credit(name, single=partition.policy.single):
             return "prefetch_full"
-        # RETURNED counts the window's records that wait for delivery. One that is neither ready nor reserved must
-        # be waiting for an earlier record of its message group.
-        if not has_ready and len(window.attributes.groups) and window.counts[RETURNED] > window.reserved.count:
+        # A READY record that is neither leasable nor reserved waits for an earlier record of its message group.
+        if not has_ready and len(window.attributes.groups) and window.counts[READY] > window.reserved.count:
             return "blocked_group"
     if lease_age_ms >= UNACKNOWLEDGED_MS and since_settled_ms >= UNACKNOWLEDGED_MS:
         return "unacknowledged"

@@ -37,7 +37,7 @@ from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import Overflow, QueueSettings, Settings
 from node.delivery.attributes import RecordAttributes
 from node.delivery.body_sizes import BodySizes
-from node.delivery.record_state import DELAYED, RETURNED
+from node.delivery.record_state import DELAYED, READY
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import QueuedCommand
 from node.dispatch.lease_selector import LeaseSelector
@@ -154,7 +154,7 @@ class LengthLimiter:
     def ready_records(self, end: int) -> int:
         """Count the ready records, given that the log will reach the offset `end`."""
         window = self._shared.window
-        waiting_in_window = window.counts[RETURNED]  # within the window, ready records have the state RETURNED
+        waiting_in_window = window.counts[READY]
         never_delivered = max(0, end - window.end)
         return max(0, waiting_in_window + never_delivered - window.reserved.count)
 

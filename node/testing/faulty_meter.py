@@ -9,7 +9,7 @@ If the session has a connection, its gateway gives the meter two callbacks: `_ab
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Sized
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -36,10 +36,13 @@ class FaultyMeter(Meter):
 
     def __init__(self, faults: Faults, broker: Broker, guard: Guard) -> None:
         super().__init__(broker, guard)
-        self.limits = _FaultsAndLimits(faults, self.limits)
         self._faults = faults
         self._is_dropped = False
         """Once set, all publishes fail, so that those already received do not overtake the one that failed."""
+
+    @property
+    def is_active(self) -> bool:
+        return bool(self._faults.active or self._limits)
 
     def admit(self, key: str, size_bytes: int) -> None:
         """Admit a write that the caller stores at once.
@@ -116,14 +119,3 @@ class FaultyMeter(Meter):
 
 def _disconnected_error() -> Unavailable:
     return Unavailable("an injected fault dropped the connection; nothing was stored")
-
-
-class _FaultsAndLimits:
-    """Replaces `Meter.limits`. Callers skip the meter while that is empty, so faults must count as limits."""
-
-    def __init__(self, faults: Faults, limits: Sized) -> None:
-        self._faults = faults
-        self._limits = limits
-
-    def __len__(self) -> int:
-        return len(self._faults.active) + len(self._limits)

@@ -185,7 +185,7 @@ class SessionExchanges(MeteredService):
                 is_route_final = plan.targets or not publisher.may_be_behind()
                 if is_route_final:
                     self._traffic.count(self._namespace, exchange, len(plan.targets))
-                    if self._meter.limits:
+                    if self._meter.is_active:
                         return self._store_within_quotas(plan, value, key, headers, client, flow)
                     return publisher.publish(plan, value, key, headers, client, flow)
         except PlaitError as error:
@@ -243,7 +243,7 @@ class SessionExchanges(MeteredService):
             if plan is None:
                 return resolved(0)
             self._traffic.count(self._namespace, exchange, len(plan.targets))
-            store = self._store_within_quotas if self._meter.limits else self._broker.exchange_publisher.publish
+            store = self._store_within_quotas if self._meter.is_active else self._broker.exchange_publisher.publish
             return store(plan, value, key, headers, client, flow)
         except PlaitError as error:
             return rejected(error)

@@ -161,7 +161,7 @@ class SessionFanouts(MeteredService):
             self._guard.check_routed(topic for topic, _, _ in messages)
         self._broker.overview.exchange_traffic.count(self._guard.names.name, name, len(messages))
         publish = self._broker.exchange_publisher.publish_each
-        if not self._meter.limits:  # no quota applies
+        if not self._meter.is_active:
             return publish(name, messages, client)
         sizes = [(topic.name, message_bytes(value, None, headers)) for topic, value, headers in messages]
 

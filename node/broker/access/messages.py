@@ -60,7 +60,7 @@ class SessionPublisher(MeteredService):
         publish = self._broker.publisher.publish
         if self._guard.user:  # without a login, nothing says who a sender is
             publish = partial(publish, check_origins=partial(require_origins, self._guard, key))
-        if not self._meter.limits:  # no quota applies
+        if not self._meter.is_active:
             return publish(key, partition, batch, client, wait_ms, flow, is_alone)
         store = partial(publish, key, partition, batch, client, wait_ms, flow, is_alone)
         return self._meter.publish(key, len(batch), store)
@@ -92,7 +92,7 @@ class SessionReader(MeteredService):
             key = self._guard.key("read", name)
         except PlaitError as error:
             return rejected(error)
-        if self._meter.limits and max_bytes:  # a fetch of 0 bytes uses no quota
+        if self._meter.is_active and max_bytes:  # a fetch of 0 bytes uses no quota
             promise = self._fetch_within_quota(key, partition, offset, max_bytes, wait_ms, nearest)
         else:
             promise = self._broker.reader.fetch(key, partition, offset, max_bytes, wait_ms, nearest)
@@ -141,7 +141,7 @@ class _MeteredReceiver(Struct):
     attachment: Attachment | None = None
 
     def deliver(self, partition: int, runs: list[LeasedRun]) -> None:
-        if self.meter.limits:
+        if self.meter.is_active:
             self.meter.count_delivered(self.key, _size_bytes(runs), self.attachment)
         self.receiver.deliver(partition, runs)
 
@@ -192,7 +192,7 @@ class SessionReceiver(MeteredService):
             if promise.value is not None and promise.value.runs:
                 self._holders.add_receive(key, subscription, self._broker.receiver.owner_of(options))
 
-        if self._meter.limits:
+        if self._meter.is_active:
             promise = self._receive_within_quota(key, subscription, options)
         else:
             promise = self._broker.receiver.receive(key, subscription, options)

@@ -10,10 +10,10 @@ namespace. The key "" selects the session's namespace.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence, Sized
+from collections.abc import Callable, Sequence
 from functools import partial
-from operator import itemgetter
-from typing import TypeVar
+from operator import attrgetter, itemgetter
+from typing import Any, TypeVar
 
 from cluster.catalogue.quotas import Holder
 from node.broker.access.guard import Guard, GuardedService
@@ -46,14 +46,17 @@ NO_DEADLINE_NS = 1 << 63
 
 
 class Meter:
-    """Counts one session's traffic. Callers skip it while `limits`, the cluster's table of quotas, is empty."""
+    """Counts one session's traffic. Callers skip it unless it `is_active`."""
+
+    is_active: Any = property(attrgetter("_limits"))  # unlike a method, this costs a request no Python call
+    """True while the cluster has any quota."""
 
     def __init__(self, broker: Broker, guard: Guard) -> None:
         self._broker = broker
         self._guard = guard
         self._usage = broker.usage
         self._clock = broker.usage.clock
-        self.limits: Sized = broker.usage.table.limits
+        self._limits = broker.usage.table.limits
         self._connected: Sequence[Holder] = ()
         """The holders against whose connection quotas this session counts."""
         self._slow_down: Callable[[int], None] | None = None
@@ -90,7 +93,7 @@ class Meter:
         self._slow_down = slow_down
         self._abort = abort
         self._slow_reads = slow_reads
-        if self.limits and self._connected:  # `_connected` is empty for an exempt session
+        if self.is_active and self._connected:  # `_connected` is empty for an exempt session
             # Begin with a pause, or a client could leave its debt behind by reconnecting.
             self._pause_for_debt(PUBLISH_RATE, slow_down)
             if slow_reads is not None:
@@ -109,7 +112,7 @@ class Meter:
 
     def is_unlimited(self, quota: str) -> bool:
         """Return whether the session is free of this quota, so that its traffic may bypass the meter."""
-        if self.limits:
+        if self.is_active:
             for holder in self._holders(""):
                 if self._usage.table.limit(holder, quota) is not None:
                     return False

@@ -81,7 +81,7 @@ class StreamWriter:
             raise too_large("entry", size_bytes, self._limit_bytes)
         if self._needs_key and append.key is None:
             raise BatchInvalid(f"the entry for {self.topic.name} {NO_KEY}; nothing was stored")
-        if self._meter is not None and self._meter.limits:  # the session has quotas
+        if self._meter is not None and self._meter.is_active:
             self._meter.admit(self.topic.name, size_bytes)
         return size_bytes
 

@@ -20,7 +20,7 @@ from node.delivery.lease_owners import has_deadline
 from node.delivery.record_state import LEASED, RecordState
 from node.delivery.subscription import SharedSubscription
 from node.partition.browse.cursor import (
-    READY,
+    SHOWN_READY,
     STEP_RECORDS,
     STEP_RUNS,
     BrowsePage,
@@ -215,7 +215,7 @@ class Browser:
             is_expired_or_aborted = shown_state == ""
             if is_expired_or_aborted or query.state not in ("", shown_state):  # a query with "" takes any state
                 continue
-            if query.order == "offset" or shown_state == READY:  # delivery order lists only ready messages
+            if query.order == "offset" or shown_state == SHOWN_READY:  # delivery order lists only ready messages
                 size_bytes = len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)
                 page.add(describe_message(shared, record, state, shown_state), size_bytes)
         return run.last_offset + 1

@@ -2,8 +2,7 @@
 
 Settled records, and records whose state does not match the query, are skipped without being read.
 
-A record that waits for delivery has the kind RETURNED, even before its first delivery. Records from `window.end`
-on were never delivered, and have no stored state.
+Records from `window.end` on were never delivered, and have no stored state.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from node.delivery.record_state import (
     HELD,
     LEASED,
     NEVER_MS,
-    RETURNED,
+    READY,
     UNDELIVERED,
     RecordState,
 )
@@ -43,17 +42,17 @@ STEP_RUNS = 2_000
 BATCH_AS_RECORDS = 10
 """Extra records counted per decoded batch when deciding whether a scan should yield to the event loop."""
 
-READY = "ready"
-WAITING = "waiting"
+SHOWN_READY = "ready"
+SHOWN_WAITING = "waiting"
 """The state of a record that would be ready, but is behind another record of its message group."""
 KINDS_BY_STATE_NAME = {
-    READY: (RETURNED,),
-    WAITING: (RETURNED,),
+    SHOWN_READY: (READY,),
+    SHOWN_WAITING: (READY,),
     "leased": (LEASED,),
     "delayed": (DELAYED,),
     "held": (HELD,),
     "dead-letter": (DEAD_LETTER_PENDING,),
-    "": (LEASED, RETURNED, DELAYED, HELD, DEAD_LETTER_PENDING),
+    "": (LEASED, READY, DELAYED, HELD, DEAD_LETTER_PENDING),
 }
 """The `RecordState` kinds for each user-facing state name."""
 _STATE_NAMES = {LEASED: "leased", DELAYED: "delayed", HELD: "held", DEAD_LETTER_PENDING: "dead-letter"}
@@ -166,7 +165,7 @@ def by_offset(
         return StateSpan(offset, scan_end - 1, state=None)
     # No stored run matches, which leaves the records that were never delivered.
     first = max(offset, shared.window.end)
-    return StateSpan(first, next_offset - 1, UNDELIVERED) if RETURNED in kinds and first < next_offset else None
+    return StateSpan(first, next_offset - 1, UNDELIVERED) if READY in kinds and first < next_offset else None
 
 
 def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) -> StateSpan | None:
@@ -221,7 +220,7 @@ def has_header(record: Record, name: str, value: bytes | None) -> bool:
 
 def state_name(shared: SharedSubscription, offset: int, state: RecordState, now_ms: int) -> str:
     """Return a record's user-facing state, or an empty string if it expired or its transaction aborted."""
-    if state.kind != RETURNED:
+    if state.kind != READY:
         return _STATE_NAMES[state.kind]
     if shared.uncommitted is not None:
         aborted, in_open_transaction = shared.uncommitted
@@ -231,13 +230,13 @@ def state_name(shared: SharedSubscription, offset: int, state: RecordState, now_
             return _STATE_NAMES[HELD]
     attributes = shared.window.attributes
     if not attributes or offset >= shared.window.end:
-        return READY
+        return SHOWN_READY
     expires_at_ms = attributes.expiry.at(offset)
     if expires_at_ms is not None and expires_at_ms <= now_ms and shared.window.expires:
         return ""
     # `priority_runs` leaves out the records that their message group blocks.
     unblocked_runs = attributes.priority_runs(offset, offset)
-    return READY if any(unblocked_runs) else WAITING
+    return SHOWN_READY if any(unblocked_runs) else SHOWN_WAITING
 
 
 def describe_message(shared: SharedSubscription, record: Record, state: RecordState, name: str) -> dict[str, Any]:

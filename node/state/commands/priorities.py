@@ -20,11 +20,7 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
     window = state.shared[QUEUE_SUBSCRIPTION].window
     lowest, _, _ = runs[0]
     _, highest, _ = runs[-1]
-    # The window holds the records' delivery states, up to `window.end`. Only records inside it can have a
-    # priority, so extend it to include `highest`.
-    new_end = highest + 1
-    window.fill_to(new_end)  # marks the added records as undelivered, but does not move `end`
-    window.end = max(window.end, new_end)
+    window.track_through(highest)  # only records inside the window can have a priority
     attributes = window.own_attributes()  # the records' priorities and other attributes, for writing
     # The ready set is ordered by priority, so take lowest..highest out of it, and let `offer` put it back. That is
     # cheap, because the runs lie close together.

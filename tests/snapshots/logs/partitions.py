@@ -7,7 +7,7 @@ from inspect import Parameter, signature
 
 from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_11
 from cluster.transactions.serials import epoch_of, serial_of
-from node.delivery.record_state import LEASED, RETURNED, Blame
+from node.delivery.record_state import LEASED, READY, Blame
 from node.partition.entry_levels import entry_level
 from node.records import entries
 from node.state.commands import imports, lease_expiry, leases, placement, queues, time_shift, transactions
@@ -89,7 +89,7 @@ class PartitionLog(LogGenerator):
     def leasable_ranges(self, name: str) -> list[list[int]]:
         window = self.state.shared[name].window
         end = min(self.state.next_offset, window.filtered_until)
-        starts = [first for first, _, record in window.runs() if record.kind == RETURNED]
+        starts = [first for first, _, record in window.runs() if record.kind == READY]
         first = self.pick(window.end, window.floor, self.one_of([*starts, window.end]))
         self.require(first < end)
         return [[first, self.number(first, min(end, first + 10) - 1)]]

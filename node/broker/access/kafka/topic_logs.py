@@ -22,13 +22,13 @@ class SessionLogs(MeteredService):
         names = [fetch.name for fetch in fetches]
         self._authorize(fetches, names)
         meter = self._meter
-        if meter.limits:
+        if meter.is_active:
             for fetch in fetches:
                 if fetch.result is None:  # not refused
                     options = replace(options, max_bytes=meter.read_bytes_max(fetch.name, options.max_bytes))
         await self._broker.logs.fetch_many(fetches, options)
         self._authorize(fetches, names)  # the permission may have been revoked during the wait
-        if meter.limits:
+        if meter.is_active:
             for fetch in fetches:
                 if isinstance(fetch.result, Fetched):
                     meter.count_consumed(fetch.name, sum(map(len, fetch.result.batches)))

@@ -93,7 +93,7 @@ class SessionPubSub(MeteredService):
 
     def publish(self, kind: SubscriptionKind, channel: bytes, message: bytes) -> Promise[int]:
         self.check_publish(channel)
-        if self._meter.limits:
+        if self._meter.is_active:
             self._meter.count_message("", len(channel) + len(message))  # "" is the session's namespace
         return self._broker.pubsub.publish(self._guard.names.name, kind, channel, message)
 

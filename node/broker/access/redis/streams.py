@@ -76,7 +76,7 @@ class SessionStreams(_StreamService):
         request = ReadStreamRpc(first_id, last_id, count, reverse, wait_ms)
         key = self._guard.key("read", name)
         page = self._calls.call(key, request)
-        if self._meter.limits:
+        if self._meter.is_active:
 
             def count_page(done: Promise[StreamPage]) -> None:
                 entries = done.value.entries if done.value else ()
@@ -174,5 +174,5 @@ class SessionStreamAdmin(_StreamService):
 
 
 def _count_consumed(meter: Meter, key: str, entries: Iterable[StreamEntry]) -> None:
-    if meter.limits:
+    if meter.is_active:
         meter.count_consumed(key, content_bytes(entries))

@@ -309,7 +309,7 @@ class WatchedLeaseSelector(LeaseSelector):
         """See LeaseSelector."""
         shared = self._shared
         waiting = subtract(
-            shared.window.returned_within(0, shared.window.filtered_until - 1), list(shared.window.reserved)
+            shared.window.ready_within(0, shared.window.filtered_until - 1), list(shared.window.reserved)
         )
         chosen = super().choose(limit, next_offset, ranges_max)
         if chosen and self.partition:

@@ -13,7 +13,7 @@ import trio
 from node.broker.consume.receive_types import ReceiveOptions
 from node.broker.facade import Broker
 from node.delivery.fairness import backlogs, tenant_index
-from node.delivery.record_state import DELAYED, RETURNED
+from node.delivery.record_state import DELAYED, READY
 from node.delivery.subscription import SharedSubscription
 from node.partition.consuming import tenant_scan
 from node.state.commands import leases
@@ -131,7 +131,7 @@ class FairQueues(Workload):
 
     def _ready(self) -> list[int]:
         window = self._shared.window
-        returned = [offset for first, last in window.returned_within() for offset in range(first, last + 1)]
+        returned = [offset for first, last in window.ready_within() for offset in range(first, last + 1)]
         return [*returned, *range(window.end, self.log.state.next_offset)]
 
     def _tenant(self, offset: int) -> bytes:
@@ -150,7 +150,7 @@ class FairQueues(Workload):
                 self.reached("backlog overtaken")
             if self._kind == "quorum" and number == leases.nack.number and not result.lost:
                 kinds = {state.kind for item in arguments[1] for *_, state in self._shared.window.runs(*item[1:])}
-                if RETURNED in kinds:
+                if READY in kinds:
                     self.broken(f"work: {arguments[1]} are ready again without a delay")
                 if DELAYED in kinds:
                     self.reached("retry delayed")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from node.delivery.record_state import DEAD_LETTER_PENDING, RETURNED
+from node.delivery.record_state import DEAD_LETTER_PENDING, READY
 from node.delivery.subscription import SharedSubscription
 from node.records.entries import KIND_BATCH, batch_of, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -54,7 +54,7 @@ class PartitionLog:
         return results
 
     def ready(self) -> list[int]:
-        return self._offsets(lambda kind: kind == RETURNED)
+        return self._offsets(lambda kind: kind == READY)
 
     def unsettled(self) -> list[int]:
         """Return the offsets that may still be delivered."""

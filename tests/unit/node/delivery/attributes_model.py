@@ -13,13 +13,13 @@ from node.delivery.record_state import (
     LEASED,
     NEVER_MS,
     OVERFLOW,
+    READY,
     REJECTED,
-    RETURNED,
     DeliveryRules,
 )
 
 NEW, DONE, SCHEDULED = -1, 0, -2
-UNLEASED = (NEW, RETURNED, DELAYED, SCHEDULED)
+UNLEASED = (NEW, READY, DELAYED, SCHEDULED)
 
 
 @dataclass(frozen=True)
@@ -66,9 +66,7 @@ class Model:
         for offset, cell in enumerate(self.cells):
             if cell.group and cell.kind != DONE:  # a dead letter has left its group
                 heads.setdefault(cell.group, offset)
-        can = [
-            offset for offset in self.of(NEW, RETURNED) if heads.get(self.cells[offset].group, offset) == offset
-        ]
+        can = [offset for offset in self.of(NEW, READY) if heads.get(self.cells[offset].group, offset) == offset]
         return sorted(can, key=lambda offset: (-self.cells[offset].priority, offset))
 
     def lease(self, stamp: int, lease_id: int, consumer: str, wanted: list[int], lease_ms: int) -> list[int]:
@@ -115,7 +113,7 @@ class Model:
             self.dead_letter(offset, DELIVERIES)
             return
         deliveries = cell.deliveries if counts else cell.deliveries - 1
-        kind = DELAYED if delay_ms else RETURNED if deliveries else NEW
+        kind = DELAYED if delay_ms else READY if deliveries else NEW
         until = stamp + delay_ms if delay_ms else NEVER_MS
         self.cells[offset] = replace(
             cell, kind=kind, deliveries=deliveries, until_ms=until, lease_id=-1, consumer=""
@@ -138,7 +136,7 @@ class Model:
     def unlock_from_redrive(self, offsets: list[int]) -> None:
         for offset in offsets:
             cell = self.cells[offset]
-            kind = DELAYED if cell.until_ms < NEVER_MS else RETURNED if cell.deliveries else NEW
+            kind = DELAYED if cell.until_ms < NEVER_MS else READY if cell.deliveries else NEW
             self.cells[offset] = replace(cell, kind=kind)
 
     def reject(self, offsets: list[int]) -> None:

@@ -18,7 +18,7 @@ from node.delivery.record_state import (
     LEASED,
     NEVER_MS,
     OVERFLOW,
-    RETURNED,
+    READY,
     SCHEDULED,
     DeliveryRules,
 )
@@ -247,7 +247,7 @@ class History:
         state = found[0][2]
         if state == SCHEDULED:
             return attributes_model.SCHEDULED
-        return NEW if state.kind == RETURNED and not state.deliveries else state.kind
+        return NEW if state.kind == READY and not state.deliveries else state.kind
 
     def is_offered(self, subscription: SharedSubscription) -> None:
         """Check that the selector yields exactly the leasable records, in order."""

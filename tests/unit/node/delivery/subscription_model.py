@@ -6,7 +6,7 @@ from array import array
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
+from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, READY
 from node.structures.int_codec import pack
 from node.structures.ranges import Range
 
@@ -30,7 +30,7 @@ class Cell:
         since_ms = self.first_delivery_ms if deliveries else 0
         if delay_ms:
             return Cell(DELAYED, deliveries, since_ms, stamp_ms + delay_ms)
-        return Cell(RETURNED, deliveries, since_ms) if deliveries else Cell(NEW)
+        return Cell(READY, deliveries, since_ms) if deliveries else Cell(NEW)
 
 
 def joined(offsets: list[int]) -> list[Range]:
@@ -73,7 +73,7 @@ class Model:
         result: list[tuple[int, int, Cell]] = []
         for offset, cell in enumerate(self.cells[: self.end]):
             if cell.kind == NEW:
-                cell = Cell(RETURNED)
+                cell = Cell(READY)
             if cell.kind == DONE:
                 continue
             if result and result[-1][1] == offset - 1 and result[-1][2] == cell:
@@ -125,7 +125,7 @@ class Model:
         for first, last in joined(wanted):
             end = self.end
             for offset in range(first, min(last, end - 1) + 1):
-                if self.cells[offset].kind in (NEW, RETURNED):
+                if self.cells[offset].kind in (NEW, READY):
                     got.append(self._give(offset, stamp, lease_id, consumer, lease_ms))
             room = self.room()
             for offset in range(max(first, end), min(last + 1, max(first, end) + room)):
@@ -212,18 +212,18 @@ class Model:
         return count
 
     def drop(self, first: int, last: int, leased: bool) -> int:
-        kinds = (NEW, RETURNED, DELAYED, LEASED) if leased else (NEW, RETURNED, DELAYED)
+        kinds = (NEW, READY, DELAYED, LEASED) if leased else (NEW, READY, DELAYED)
         gone = [offset for offset in self.of(*kinds) if first <= offset <= last]
         self._remove(gone)
         return len(gone)
 
     def drop_oldest(self, limit: int) -> int:
-        gone = self.of(NEW, RETURNED, DELAYED)[:limit]
+        gone = self.of(NEW, READY, DELAYED)[:limit]
         self._remove(gone)
         return len(gone)
 
     def dead_letter_oldest(self, limit: int) -> list[Range]:
-        chosen = self.of(NEW, RETURNED, DELAYED)[:limit]
+        chosen = self.of(NEW, READY, DELAYED)[:limit]
         for offset in chosen:
             old = self.cells[offset]
             self.cells[offset] = Cell(DEAD_LETTER_PENDING, old.deliveries, old.first_delivery_ms)
@@ -235,7 +235,7 @@ class Model:
         return len(moved)
 
     def trim(self, start: int) -> int:
-        live = self.of(NEW, RETURNED, DELAYED, LEASED, DEAD_LETTER_PENDING)
+        live = self.of(NEW, READY, DELAYED, LEASED, DEAD_LETTER_PENDING)
         gone = [offset for offset in live if offset < start]
         self._remove(gone)
         return len(gone)

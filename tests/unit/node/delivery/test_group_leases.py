@@ -7,7 +7,7 @@ import random
 import pytest
 
 from node.delivery.attributes import RecordAttributes
-from node.delivery.record_state import LEASED, RETURNED
+from node.delivery.record_state import LEASED, READY
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.dispatch.lease_selector import LeaseSelector
 from node.state.dedup import DedupTable
@@ -68,7 +68,7 @@ def test_random_histories_keep_order_across_snapshots(seed):
         }
         leased = [offset for offset, state in states.items() if state.kind == LEASED]
         free = [offset for offset in states if groups[offset] not in {groups[each] for each in leased}]
-        assert all(states[offset].kind == RETURNED for offset in free)
+        assert all(states[offset].kind == READY for offset in free)
         assert shared.window.ready.count == len({groups[offset] for offset in free})
         if not leased or rng.random() < 0.3:
             limit = rng.randint(1, 6)

@@ -64,7 +64,7 @@ def test_expired_lease_is_requeued_only_by_a_due_command() -> None:
     assert queue.due(149) == 0
     assert queue.ack(151, [(1, 0, 0)]) == (1, [])  # late, but not yet redelivered
     assert queue.due(151) == 9
-    assert queue.window.returned_within() == [(1, 9)]
+    assert queue.window.ready_within() == [(1, 9)]
     assert queue.next_deadline_ms() is None
 
 
@@ -106,7 +106,7 @@ def test_extending_moves_the_deadline_of_just_those_records() -> None:
     queue.lease(100, 1, A, [(0, 9)], 50)
     assert queue.extend(120, [(1, 0, 4)], 500) == (5, [])
     assert queue.due(200) == 5
-    assert queue.window.returned_within() == [(5, 9)]
+    assert queue.window.ready_within() == [(5, 9)]
     assert queue.next_deadline_ms() == 620
     queue.extend(210, [(1, 0, 0)], 0)
     assert queue.next_deadline_ms() == 210
@@ -121,7 +121,7 @@ def test_consumer_disconnect_requeues_its_leases() -> None:
     assert queue.consumers() == [A, B]
     assert queue.consumer_gone(120, A) == 9
     assert queue.consumers() == [B]
-    assert queue.window.returned_within() == [(0, 1), (3, 4), (10, 14)]
+    assert queue.window.ready_within() == [(0, 1), (3, 4), (10, 14)]
 
 
 def test_delayed_requeue_becomes_available_when_due() -> None:
@@ -144,7 +144,7 @@ def test_lease_skips_unavailable_records() -> None:
 def test_records_skipped_by_a_lease_stay_available() -> None:
     queue = SharedSubscription()
     assert queue.lease(100, 2, A, [(10, 19)], 50) == [(10, 19, 1)]
-    assert queue.window.returned_within() == [(0, 9)]
+    assert queue.window.ready_within() == [(0, 9)]
     assert queue.lease(100, 3, A, [(0, 9)], 50) == [(0, 9, 1)]
 
 
@@ -300,7 +300,7 @@ def test_ranges_of_one_state_are_one_run() -> None:
     queue.lease(100, 2, A, [(10, 19)], 50)
     queue.return_(110, [(1, 0, 9)])
     queue.return_(110, [(2, 10, 19)])
-    assert queue.window.runs() == [(0, 19, record_state.RecordState(record_state.RETURNED, 1, 100))]
+    assert queue.window.runs() == [(0, 19, record_state.RecordState(record_state.READY, 1, 100))]
 
 
 def test_equal_states_have_equal_snapshots() -> None:

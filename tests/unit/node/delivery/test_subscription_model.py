@@ -19,7 +19,7 @@ from node.delivery import subscription as shared
 from node.delivery.claim import claim
 from node.delivery.overflow import dead_letter_oldest, drop_oldest
 from node.delivery.purge import purge
-from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
+from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, READY
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch.lease_selector import LeaseSelector
@@ -74,7 +74,7 @@ class History:
         )
 
     def lease_what_is_next(self, a: int, b: int) -> None:
-        available = self.model.of(NEW, RETURNED)[: 1 + a % 12]
+        available = self.model.of(NEW, READY)[: 1 + a % 12]
         self._lease(a, b, joined(available))
 
     def lease_anything(self, a: int, b: int) -> None:
@@ -198,12 +198,12 @@ class History:
         assert subscription.backlog_records(next_offset) == len(live)
         assert subscription.window.outstanding == sum(offset < end for offset in live)
         assert subscription.window.leased_count == len(leased)
-        assert subscription.summary().returned == len(model.of(RETURNED)) + len(below)
+        assert subscription.summary().returned == len(model.of(READY)) + len(below)
         assert subscription.window.range_count == len(model.runs())
         assert subscription.window.free_capacity() == model.room()
         assert subscription.next_deadline_ms() == model.deadline()
-        assert subscription.window.returned_within() == joined(sorted(model.of(RETURNED) + below))
-        assert list(subscription.window.ready) == subscription.window.returned_within()
+        assert subscription.window.ready_within() == joined(sorted(model.of(READY) + below))
+        assert list(subscription.window.ready) == subscription.window.ready_within()
         owners = {model.cells[offset].consumer for offset in leased}
         assert subscription.consumers() == sorted(owners)
         for consumer in CONSUMERS:
@@ -268,7 +268,7 @@ class Choices:
         """Return the requeued or undelivered offsets that are not reserved."""
         taken = {o for _, ranges in self.promised for first, last in ranges for o in range(first, last + 1)}
         held = {o for first, last, state in self.shared.window.runs() for o in range(first, last + 1)}
-        returned = {o for first, last in self.shared.window.returned_within() for o in range(first, last + 1)}
+        returned = {o for first, last in self.shared.window.ready_within() for o in range(first, last + 1)}
         undelivered = set(range(self.shared.window.end, self.next_offset)) - held
         return sorted((returned | undelivered) - taken)
 

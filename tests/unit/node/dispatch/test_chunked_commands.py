@@ -91,7 +91,7 @@ def scattered(consumers: int = 1) -> Leader:
 def is_back(leader: Leader) -> bool:
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     return (
-        shared.window.returned_within() == normalize((at, at) for at in range(1, 2 * PIECES, 2))
+        shared.window.ready_within() == normalize((at, at) for at in range(1, 2 * PIECES, 2))
         and not shared.consumers()
     )
 

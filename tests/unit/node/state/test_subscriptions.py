@@ -246,7 +246,7 @@ def test_seek_or_recreation_invalidates_transactional_acks(how: str, committed: 
     again = topic.lease("a", 2, 3, "1.1.2")
     assert topic.do(Command.ACK_IN_TRANSACTION, 8, 0, "a", [[again, 2, 3]]).records == 2
     topic.do(Command.END_TRANSACTION, 7, 0, committed, 1_000)
-    assert topic.state.shared["a"].window.returned_within(2, 3) == [], "they are the other transaction's"
+    assert topic.state.shared["a"].window.ready_within(2, 3) == [], "they are the other transaction's"
     topic.do(Command.END_TRANSACTION, 8, 0, not committed, 1_000)
     assert topic.left("a") == ([(0, 9)] if committed else [(0, 1), (4, 9)])
 

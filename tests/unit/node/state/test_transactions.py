@@ -48,7 +48,7 @@ def test_seek_releases_transactional_acks() -> None:
             assert log.command(3, *take) == (0, [(0, 0)]), "the seek invalidated the lease"
     log.end(4, 7, committed=True)
     log.end(5, 8, committed=False)
-    assert log.state.shared["eu"].window.returned_within() == [(0, 0)]
+    assert log.state.shared["eu"].window.ready_within() == [(0, 0)]
 
 
 def test_record_attributes_count_toward_the_range_limit() -> None:

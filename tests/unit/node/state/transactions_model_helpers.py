@@ -293,7 +293,7 @@ class World(RuleBasedStateMachine):
         for number in QUEUES:
             state = self.partitions[number]
             shared = state.shared[QUEUE_SUBSCRIPTION]
-            offered = {offset for low, high in shared.window.returned_within() for offset in range(low, high + 1)}
+            offered = {offset for low, high in shared.window.ready_within() for offset in range(low, high + 1)}
             offered |= set(range(shared.window.end, state.next_offset))
             assert offered == {offset for queue, offset in available if queue == number}
 

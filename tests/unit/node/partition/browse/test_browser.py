@@ -10,7 +10,7 @@ import trio
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
+from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, READY
 from node.delivery.snapshot import snapshot_subscription
 from node.partition.browse import browser as browse_module
 from node.partition.browse import cursor as browse_cursor
@@ -118,7 +118,7 @@ def expected_words(history: History) -> dict[int, str]:
     """Return the model's state name for each live record."""
     eligible, found = history.model.eligible(), {}
     for offset, cell in enumerate(history.model.cells):
-        if cell.kind in (NEW, RETURNED):
+        if cell.kind in (NEW, READY):
             if not 0 < cell.expires_ms <= history.stamp:
                 found[offset] = "ready" if offset in eligible else "waiting"
         elif cell.kind != DONE:
