@@ -107,7 +107,10 @@ class Accounts:
         self.epochs: dict[str, int] = {}
         """Maps each user to its epoch: the catalogue version that created the user or last ended its logins."""
         self.next_epoch = 0
-        """The catalogue version after the current command, or 0 below feature level 8, which has no epochs."""
+        """The catalogue version after the current command.
+
+        Replay only: it is 0 in a log from below feature level 8, which has no epochs.
+        """
 
     @property
     def enabled(self) -> bool:
@@ -234,10 +237,10 @@ class Accounts:
         if not is_better or self.password_hash(name) != old_hash:
             return False
         user = self._find(name)
-        has_epochs = self.next_epoch != 0  # from feature level 8
+        has_epochs = self.next_epoch != 0
         if has_epochs:  # unlike `_put`, this keeps the SHA-512 hash and the user's logins
             return self._users.store(replace(user, password=new_hash))
-        return self._put(name, new_hash, list(user.tags))
+        return self._put(name, new_hash, list(user.tags))  # Replay only: logs from below feature level 8
 
     def _enable(self, command: EnableAuthentication) -> bool:
         if self.enabled and not command.reset:

@@ -56,8 +56,7 @@ ACL_RIGHTS: dict[tuple[str, str], tuple[str, ...]] = {
 }
 """Maps an allow rule's (resource, operation) to the rights of `plait user grant` that it also gives.
 
-A rule with an empty tuple gives none of those rights. The keys are also the only rules that older nodes, at
-feature level 7, can enforce.
+A rule with an empty tuple gives none of those rights.
 """
 
 _ESCAPED_CHARACTER = r"\[[*?\[r]\]"  # [*], [?], [[] or [r]
@@ -129,12 +128,6 @@ def normalize_acl(typed: str) -> str:
     if acl.resource == "cluster" and not any(rule.matches(CLUSTER) for rule in compile_rules(acl.glob)):
         raise BadRequest(f"{typed!r:.100} has no effect, because the cluster's name is {CLUSTER}")
     return acl.text
-
-
-def fits_level_7(acls: list[str]) -> bool:
-    """Return whether nodes of feature level 7 can enforce all these ACLs. Raises BadRequest."""
-    parsed = list(map(parse_acl, acls))
-    return all(acl.allows and (acl.resource, acl.operation) in ACL_RIGHTS for acl in parsed)
 
 
 def rules_from_acls(acls: list[str], right: str) -> list[str]:

@@ -35,7 +35,7 @@ FIELD_LEVELS = {
     "expand_claim": LEVEL_9,
     "kubernetes": LEVEL_9,
 }
-"""Older nodes refuse an issuer that has a later field, so such a field is stored only when it is in use."""
+"""A field above LEVEL_8 is stored only when it is in use, so that older snapshots keep their bytes."""
 
 
 class Issuer(Struct, frozen=True, forbid_unknown_fields=True):

@@ -19,7 +19,6 @@ from base64 import b64decode
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from cluster.model.features import LEVEL_8, LEVEL_9
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import (
     IMPORTED,
@@ -98,17 +97,6 @@ def parse_pair(pair: str) -> dict[str, Verifier]:
     if sha512:
         verifiers[SHA_512] = parse_hash(sha512, SHA_512)
     return verifiers
-
-
-def readable_at(level: int, pair: str) -> str:
-    """Return as much of a pair as the nodes at a feature level can read.
-
-    Level 8 added the second spelling, and level 9 the SHA-512 hash.
-    """
-    if level >= LEVEL_9:
-        return pair
-    sha256, _ = split_pair(pair)
-    return sha256 if level >= LEVEL_8 else with_one_spelling(sha256)
 
 
 def is_same_password(one: str, other: str, mechanism: str) -> bool:

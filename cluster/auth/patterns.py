@@ -20,7 +20,6 @@ NO_NAME = "re:^$"
 """A rule that makes its user a member of a namespace without a right on any name."""
 _SEARCH = "re:.*(?:{}).*"
 """The template of the rule for a RabbitMQ expression, which may match anywhere in a name."""
-_RABBITMQ_EVERY_NAME = (".*", "^.*", "^.*$")
 EVERY_NAME = (
     "*",
     "re:.*",
@@ -96,21 +95,15 @@ def shown_name(sample: str) -> str:
     return sample.replace(_ANY_TEXT, "*").replace(_ANY_CHARACTER, "?")
 
 
-def rules_of(expression: str, as_given: bool) -> list[str]:
+def rules_of(expression: str) -> list[str]:
     """Convert a permission expression of RabbitMQ to rules. Raises BadRequest.
 
-    With `as_given`, the rule keeps the exact text, so that `expression_of` can return it. Otherwise "^$" becomes
-    no rule, and "^.*" and "^.*$" become "*", as nodes below feature level 8 require.
+    The rule keeps the exact text, so that `expression_of` can return it.
     """
     if not expression:
         return []
     if expression == ".*":
         return ["*"]
-    if not as_given:
-        if expression == "^$":
-            return []
-        if expression in _RABBITMQ_EVERY_NAME:
-            return ["*"]
     _compile(REGEX_PREFIX + expression)  # raises if it is invalid
     return [_SEARCH.format(expression)]
 

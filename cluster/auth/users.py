@@ -86,7 +86,7 @@ class Users:
         self._users: dict[str, User] = {}
         self._permissions: dict[tuple[str, str], Permissions] = {}  # by (user, virtual host)
         self.sorts_tags = True
-        """Whether to sort a user's tags, as feature levels below 8 do. The catalogue sets it for each command."""
+        """Whether to sort a user's tags. The catalogue sets it for each command (definition_changes.py)."""
         self.keys = AccessKeys()
         """Stored in a snapshot section of its own."""
 
@@ -215,7 +215,7 @@ class Users:
 
 def _user_row(user: User) -> list[Any]:
     row = [user.name, user.password, list(user.tags), user.namespace, user.password_sha512]
-    if user.is_paired:  # stored only if true, because older nodes do not know this field
+    if user.is_paired:  # stored only if true
         return [*row, user.is_paired]
     return _trim_for_older_nodes(row, old_length=3)  # up to the tags
 
@@ -231,7 +231,7 @@ def check_lengths(granted: Permissions) -> None:
 
 
 def _trim_for_older_nodes(row: list[Any], old_length: int) -> list[Any]:
-    """Keep only the first `old_length` fields, which older nodes can read, unless a later one is in use."""
+    """Keep only the first `old_length` fields, unless a later one is in use."""
     return row if any(row[old_length:]) else row[:old_length]
 
 

@@ -8,8 +8,6 @@ from itertools import chain
 from msgspec import UNSET
 
 from cluster.auth.access_keys import check_key
-from cluster.auth.acls import fits_level_7
-from cluster.auth.patterns import split_rules
 from cluster.auth.users import EVERYONE
 from cluster.catalogue.cluster_settings import MOVES_PAUSED
 from cluster.catalogue.machine import Catalogue
@@ -308,12 +306,11 @@ def restore_commands(entry: Entry, catalogue: Catalogue, now_ms: int, avoid: lis
 
 def _permission_commands(entry: PermissionEntry, base: SetPermissions, now_ms: int) -> list[Command]:
     """Return `base`, which grants configure, write and read, with the commands for the entry's other rights."""
-    needs_level_8 = not fits_level_7(split_rules(entry.acls))
     add_acls = ChangeAcls(base.vhost, base.user, remove=False, acls=entry.acls, log_time_ms=now_ms)
     if base.user == EVERYONE:  # Kafka's `User:*`, which has only ACLs
         return [add_acls]
     commands: list[Command] = []
-    if needs_level_8:  # ACLs of feature level 8 may deny, so they must be in place before anything is granted
+    if entry.acls:  # ACLs may deny, so they must be in place before anything is granted
         commands.append(add_acls)
     commands.append(base)
     rights = {"view": entry.view, "group": entry.group, "create": entry.create, "acls": entry.acls}

@@ -2,6 +2,10 @@
 
 `@command` declares the level of a command and of its optional fields. `_CONTENTS` has the rules for what is inside
 the fields (cluster/model/level_rules.py).
+
+Replay only: the levels up to FLOOR, here and in the declarations of commands, settings and keys. The catalogue's
+logs of 0.4.0 and earlier hold commands that were refused for their level, and replay must refuse them too. The
+other logs need no such levels, because their replicas never refused a command for its level.
 """
 
 from __future__ import annotations
@@ -143,7 +147,7 @@ _CONTENTS: dict[type, dict[str, Rule]] = {
 CATALOGUE_LEVELS = CATALOGUE.levels(_CONTENTS)
 
 _PartlyChecked = ChangeTopic | DeclareExchange | PutPolicy | PutPolicies
-"""Commands whose contents the releases before level 10 did not check in full."""
+"""Replay only: commands whose contents the releases before level 10 did not check in full."""
 _CHANGED_AT_LEVEL_5 = (
     "timestamps",
     "attributes",
@@ -152,7 +156,7 @@ _CHANGED_AT_LEVEL_5 = (
     "dead_letter_routing_key",
     "dead_letter_namespace",
 )
-"""Settings that need level 6, but that Plait 0.1 allowed to be changed at level 5."""
+"""Replay only: settings that need level 6, but that Plait 0.1 allowed to be changed at level 5."""
 
 
 def feature_to_propose(command: Command) -> int:
@@ -165,8 +169,8 @@ def feature_to_apply(command: Command, nodes: Iterable[Node]) -> int:
 
     An older leader may log what it does not know, and then refuse it. Newer replicas must refuse it too.
 
-    But the releases before level 10 did not check all that they knew. If one of `nodes` runs such a release and
-    knows the command, it may have acknowledged the command, which must then keep its effect.
+    Replay only: the releases before level 10 did not check all that they knew. If one of `nodes` ran such a
+    release and knew the command, it may have acknowledged the command, which must then keep its effect.
     """
     needed = feature_to_propose(_without_parts_that_replicas_ignore(command))
     if isinstance(command, _PartlyChecked) and any(needed <= node.features < LEVEL_10 for node in nodes):
@@ -176,11 +180,8 @@ def feature_to_apply(command: Command, nodes: Iterable[Node]) -> int:
 
 def _without_parts_that_replicas_ignore(command: Command) -> Command:
     """Remove what needs a level only to be proposed, because no replica has ever refused it."""
-    match command:
-        case PutPolicy():
-            return replace(command, pattern="")
-        case DeclareExchange() if command.type != DELAYED_TYPE:
-            return replace(command, arguments={})
+    if isinstance(command, DeclareExchange) and command.type != DELAYED_TYPE:
+        return replace(command, arguments={})
     return command
 
 

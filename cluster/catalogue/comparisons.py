@@ -67,7 +67,7 @@ class Comparisons(Struct):
 
     def on_level_raised(self, old_level: int, new_level: int, log_time_ms: int) -> None:
         """Ask for a comparison, because different versions have applied the logs. A new cluster needs none."""
-        if new_level < LEVEL_10:
+        if new_level < LEVEL_10:  # Replay only: logs from below that level, which had no comparisons
             return
         self.complete_ms = self.complete_ms or log_time_ms
         if old_level != FIRST_FEATURE:
@@ -132,7 +132,7 @@ class Comparisons(Struct):
         return now_ms - self.complete_ms > LATE_INTERVALS * interval_s * 1_000 + LATE_MS
 
     def to_sections(self) -> dict[str, Any]:
-        """Return this table's part of the catalogue's snapshot. Below level 10, there is none."""
+        """Return this table's part of the catalogue's snapshot. There is none before `on_level_raised`."""
         if self == Comparisons():
             return {}
         return {"comparisons": msgpack.encode(self)}

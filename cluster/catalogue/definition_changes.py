@@ -26,7 +26,7 @@ from cluster.model.subscription_commands import SubscriptionCommand
 def apply_definition(
     catalogue: Catalogue, command: Definition | AccountCommand | ChangeClusterSettings, needed: int
 ) -> None:
-    # Below level 8 a user's tags are stored sorted, as older nodes do. From then on they keep their order.
+    # Replay only: in a log from below level 8, a user's tags are stored sorted. Later, they keep their order.
     catalogue.definitions.users.sorts_tags = catalogue.features_used < LEVEL_8
     if isinstance(command, ChangeClusterSettings):
         changed = catalogue.shared_settings.change(command.values, command.reset)
@@ -37,7 +37,8 @@ def apply_definition(
         elif catalogue.moves_paused_at_ms is None:
             catalogue.moves_paused_at_ms = max(catalogue.log_time_ms, command.log_time_ms)
     elif isinstance(command, AccountCommand):
-        # An account's epoch is the catalogue version from which its logins are valid. Epochs need level 8.
+        # An account's epoch is the catalogue version from which its logins are valid.
+        # Replay only: a log from below level 8 has no epochs.
         catalogue.accounts.next_epoch = catalogue.version + 1 if catalogue.features_used >= LEVEL_8 else 0
         changed = catalogue.accounts.apply(command)
     elif isinstance(command, CreateVirtualHost | PutVirtualHost | DeleteVirtualHost):
@@ -56,7 +57,7 @@ def apply_definition(
 
 def change_subscriptions(catalogue: Catalogue, command: SubscriptionCommand, needed: int) -> Topic | None:
     """Apply a subscription command. Return the topic if its subscriptions changed."""
-    has_level_7 = catalogue.features >= LEVEL_7
+    has_level_7 = catalogue.features >= LEVEL_7  # Replay only: logs from below that level have a lower limit
     next_version = catalogue.version + 1  # the version after this command, if it changes anything
     changed_topic_id = catalogue.subscriptions.apply(
         command, next_version, catalogue.consumer_is_live, has_level_7

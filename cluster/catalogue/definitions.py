@@ -111,6 +111,7 @@ class Definitions:
                 if creates_binding:
                     # An SNS subscription is a binding with attributes, and may be created before its queue exists.
                     # A binding without any attribute values is an ordinary one, and needs its queue.
+                    # Replay only: in a log from below level 7, every binding needs its queue.
                     may_be_missing = features >= LEVEL_7 and any(command.attributes.values())
                     self._check_destination(command.vhost, command.queue, may_be_missing)
                 return self.exchanges.configure_fanout(command, limit_scale(features))

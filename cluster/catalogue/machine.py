@@ -36,7 +36,7 @@ from cluster.catalogue.snapshot import (
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.commands import Command, CreateTopic
-from cluster.model.features import FIRST_FEATURE, LEVEL_5, LEVEL_7, LEVEL_9, level_pending_error, upgrade_error
+from cluster.model.features import FIRST_FEATURE, LEVEL_5, LEVEL_7, level_pending_error, upgrade_error
 from cluster.model.nodes import Node, Nodes
 from cluster.model.table_loading import swap_contents
 from cluster.model.topic_settings import Kind, Settings
@@ -227,7 +227,7 @@ class Catalogue:
 
     def is_led_where_declared(self, name: str, declared: Settings) -> bool:
         """Return whether a new AMQP queue should have the declaring host as its home."""
-        if self.features < LEVEL_9 or self.settings.leader_locality_s is None:
+        if self.settings.leader_locality_s is None:
             return False
         if len(self.hosts()) == 1:  # a home would keep the leaders from spreading to hosts that join later
             return False
@@ -263,6 +263,7 @@ class Catalogue:
         """
         if self.features_used >= LEVEL_5:
             return self.features_used
+        # Replay only: the start of a log of 0.5.0 or earlier may have commands before the first activation.
         highest_without_activation = LEVEL_5 - 1
         return min(self.features_supported, highest_without_activation)
 
@@ -297,6 +298,7 @@ class Catalogue:
         In Kafka, two replicas survive the loss of one node. A Raft group needs three for that.
         """
         is_kafka_pair = settings.replicas == 2 and settings.rules.by_kafka
+        # Replay only: in a log from below level 7, such a topic gets two replicas.
         gets_third_replica = is_kafka_pair and hosts >= 3 and self.features_used >= LEVEL_7
         return 3 if gets_third_replica else settings.replicas
 

@@ -28,7 +28,7 @@ def reassign(catalogue: Catalogue, command: Reassign) -> Topic | None:
         if catalogue.settings.moves_paused and command.reason in PAUSABLE:  # it was planned just before the pause
             raise Unavailable(f"automatic moves are paused; group {command.group} was not moved")
         changed = assignment.reassigned(places, reason=command.reason)
-        if catalogue.features_used >= LEVEL_10:
+        if catalogue.features_used >= LEVEL_10:  # Replay only: logs from below that level remember nothing
             changed = changed.remembering(assignment)
     else:
         # With `numbered`, a new replica's id is its node's id.

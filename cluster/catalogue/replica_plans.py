@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cluster.catalogue.comparisons import Mismatch
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_9, LEVEL_11
+from cluster.model.features import LEVEL_11
 from cluster.model.nodes import Node
 from cluster.model.topic_settings import REPLICAS_MAX, pinned_node
 from cluster.placement import rebalance
@@ -75,9 +75,7 @@ class ReplicaPlans:
         may_return = bool(assignment.displaced) and self._has_requested_voters(assignment) and not is_paused
         if is_pinned or (stays_as_placed and not may_return):
             return None
-        # Balance by topic and by load only from level 9 on, because an older controller would undo such moves.
-        if self._catalogue.features >= LEVEL_9:
-            self.cluster.balance = replace(self.cluster.balance, group=group, topic=self._spread_of(topic))
+        self.cluster.balance = replace(self.cluster.balance, group=group, topic=self._spread_of(topic))
         if may_return and (move := plan_return(assignment, self.cluster, self._catalogue.host_of)):
             return move
         if stays_as_placed:

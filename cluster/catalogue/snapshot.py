@@ -21,7 +21,7 @@ SNAPSHOT_FORMAT = 3
 SECTIONS_SNAPSHOT_FORMAT = 4
 """Snapshot format that adds named sections for subscriptions, authentication, keys, policies and quotas."""
 FIRST_SNAPSHOT_FORMAT = 2
-"""Snapshot format used until a newer feature is in use, so that older nodes can read it."""
+"""Snapshot format used until a newer feature is in use."""
 
 
 class Snapshot(Struct, frozen=True):

@@ -41,6 +41,7 @@ from replication.machine.interface import Steps
 SUBSCRIPTIONS_TOPIC_MAX = 2_000
 """Maximum shared subscriptions per topic. A partition visits all of them for each batch of requests."""
 LEVEL_6_SUBSCRIPTIONS_TOPIC_MAX = 200
+"""Replay only: the limit in logs from below feature level 7."""
 SUBSCRIPTIONS_MAX = 50_000
 """Maximum shared subscriptions per cluster."""
 EPHEMERAL_CONSUMERS_MAX = 10_000
@@ -79,7 +80,7 @@ class Subscription(Struct, frozen=True):
             list(self.consumers),
             self.registrations,
         ]
-        if self.settings_version:  # older nodes do not know this field
+        if self.settings_version:  # stored only once it is in use
             row.append(self.settings_version)
         return row
 

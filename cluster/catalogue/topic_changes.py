@@ -44,7 +44,8 @@ def create(catalogue: Catalogue, command: CreateTopic, needed: int) -> Topic:
     vhost = catalogue.definitions.vhosts.of_namespace(quotas.namespace_of(command.name).name)
     if vhost is not None and vhost.state == "closed":
         raise InUse(f"virtual host {vhost.amqp_name!r} is being deleted; {command.name} was not created")
-    if not (isinstance(command, RestoreTopic) and catalogue.features >= LEVEL_10):  # no quota hinders a restore
+    # No quota hinders a restore. Replay only: in a log from below level 10, it does.
+    if not (isinstance(command, RestoreTopic) and catalogue.features >= LEVEL_10):
         quotas.check_create(command.name, owner)
     quotas.topic_created(command.name, owner)
     catalogue.features_used = max(catalogue.features_used, needed)
@@ -197,6 +198,7 @@ def place(
         replicas=catalogue.replication_factor(settings, len(hosts)),
         default_replicas=catalogue.settings.default_replicas,
         pair_votes=catalogue.features_used >= LEVEL_11,
+        # Replay only: a log from below level 6 pins no queue.
         pinned=pinned_node(settings) if catalogue.features_used >= LEVEL_6 else 0,
         home=command.home if isinstance(command, CreateLocalTopic) else 0,
         is_spread=is_spread(command),

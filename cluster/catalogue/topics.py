@@ -494,10 +494,7 @@ def _check_dead_letter(name: str, settings: Settings) -> None:
 
 
 def _check_declaration(existing: Topic, kind: Kind, settings: Settings, named: Collection[str]) -> None:
-    """Raise AlreadyExists if the kind, the owning connection or a named setting differs.
-
-    Older nodes compare all settings. They still reach the same state, since neither outcome changes anything.
-    """
+    """Raise AlreadyExists if the kind, the owning connection or a named setting differs."""
     if existing.kind != kind:
         raise AlreadyExists(f"{existing.name} is a {existing.kind}; no {kind} of that name was created")
     current = settings_to_mapping(existing.declared)

@@ -63,4 +63,4 @@ LEVEL_6_LIMITS = CoordinatorLimits(
     offset_metadata_bytes=16 << 20,
     transaction_partitions=1_000,
 )
-"""For a command that was proposed before LEVEL_7."""
+"""Replay only: the limits of the commands in a log from below feature level 7."""

@@ -326,7 +326,10 @@ class Exchanges:
 
 
 def limit_scale(features: int) -> int:
-    """Return what multiplies the limits on exchanges, bindings and attributes at a feature level."""
+    """Return what multiplies the limits on exchanges, bindings and attributes at a feature level.
+
+    Replay only: a log from below level 7 has the lower limits.
+    """
     return LEVEL_7_SCALE if features >= LEVEL_7 else 1
 
 

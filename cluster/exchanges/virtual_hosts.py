@@ -60,7 +60,7 @@ class VirtualHost(Struct, frozen=True, forbid_unknown_fields=True):
         return self.given_name or self.name
 
     def fields(self) -> dict[str, Any]:
-        """Return the fields that differ from their defaults. Storing any needs feature level 8."""
+        """Return the fields that differ from their defaults."""
         plain = VirtualHost(self.name, self.namespace)
         return {name: value for name, value in asdict(self).items() if value != getattr(plain, name)}
 

@@ -1,6 +1,6 @@
 """Commands to the catalogue (the cluster's replicated metadata) that turn authentication on and manage accounts.
 
-From feature level 9, a command that sets a user's password has two hashes in `password_hash`: for SCRAM-SHA-256
+A command that sets a user's password has two hashes in `password_hash`: for SCRAM-SHA-256
 and for SCRAM-SHA-512 (see plait/wire/passwords.py).
 
 `@command` takes the number under which a command is logged, and in `since` the feature level that it needs.
@@ -60,7 +60,7 @@ class ChangeAdministrator(Struct, frozen=True):
 
 @command(CATALOGUE, 89, since=6)
 class ChangePermissions(Struct, frozen=True):
-    """Add or remove rules (see cluster/auth/patterns.py). It is a delta, so concurrent changes all take effect."""
+    """Replay only: the logs of 0.5.0 and earlier have this for a ChangeRights of the three basic rights."""
 
     vhost: str
     user: str
@@ -115,7 +115,7 @@ class UpgradePassword(SecretCommand, frozen=True):
 
 @command(CATALOGUE, 350, since=7)
 class ChangeRights(Struct, frozen=True):
-    """Like ChangePermissions, for any fields of `Permissions`."""
+    """Add or remove rules (see cluster/auth/patterns.py). It is a delta, so concurrent changes all take effect."""
 
     vhost: str
     user: str

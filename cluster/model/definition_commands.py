@@ -127,7 +127,7 @@ class PutUser(SecretCommand, frozen=True):
 
 @command(CATALOGUE, 20, since=3)
 class DeleteUser(Struct, frozen=True):
-    """Delete a user and the user's permissions."""
+    """Delete a user and the user's permissions. No release has logged it; DeleteAccount uses it."""
 
     name: str
     log_time_ms: int = 0

@@ -78,6 +78,7 @@ def _is_beyond_basic(name: object) -> bool:
 
 
 NAME_LEVEL = When("any text", _is_beyond_basic, LEVEL_6)
+"""Replay only: the catalogue's logs of 0.1.0 may hold such names, which that release refused."""
 
 
 def is_internal(name: str) -> bool:

@@ -66,7 +66,7 @@ class Node(Struct, frozen=True):
         return self.host or self.node_id
 
     def to_row(self) -> list[Any]:
-        """Return the field values. A host without shards omits the shard fields, which older nodes cannot read."""
+        """Return the field values. A host without shards omits the shard fields."""
         row = list(astuple(self))
         if self.shard != 0 or self.shards > 1:
             return row

@@ -28,7 +28,7 @@ def is_spread(given: Command) -> bool:
 
 
 def spread(given: Command) -> Command:
-    """Return the form that spreads the topic, which needs feature level 9. Other commands stay as they are."""
+    """Return the form that spreads the topic. Other commands stay as they are."""
     match given:
         case RestoreTopic():
             return RestoreSpreadTopic(*astuple(given))

@@ -16,6 +16,7 @@ from typing import Any, Literal
 from cluster.model.attribute_levels import ATTRIBUTE_LEVELS
 from cluster.model.features import (
     FIRST_FEATURE,
+    FLOOR,
     LEVEL_4,
     LEVEL_5,
     LEVEL_6,
@@ -56,6 +57,7 @@ Timestamps = Literal["create", "append"]
 TIMESTAMPS: tuple[Timestamps, ...] = ("create", "append")
 
 LEVEL_6_PARTITIONS_MAX = 1_024
+"""Replay only: the limit in logs from below feature level 7."""
 RETENTION_MS_DEFAULT = 7 * 24 * 3_600_000
 TOMBSTONE_MS_DEFAULT = 24 * 3_600_000
 """Default tombstone retention of a compacted topic, as in Kafka."""
@@ -178,7 +180,7 @@ def _has_unknown_character(value: object) -> bool:
 
 
 FAIR_BY_VALUES = When("with a character that the node's Python does not know", _has_unknown_character, LEVEL_10)
-"""Older releases refuse such a header name."""
+"""Replay only: the logs of 0.4.0 may hold such a header name, which that release refused."""
 
 
 def check_rack(name: str, value: Any) -> Any:
@@ -524,7 +526,7 @@ def settings_to_mapping(settings: Settings) -> dict[str, Any]:
 
 
 def settings_to_store(settings: Settings) -> dict[str, Any]:
-    """Return the settings to persist, omitting newer ones left at their defaults so older nodes can read them."""
+    """Return the settings to persist. Later ones are omitted at their defaults, for the nodes that lack them."""
     stored = {}
     for setting in fields(settings):
         value = getattr(settings, setting.name)
@@ -537,12 +539,12 @@ _NEWEST_DEFAULTS = {
     setting.name: setting.default
     for settings in _CLASSES.values()
     for setting in fields(settings)
-    if setting.metadata["since"] >= LEVEL_9
+    if setting.metadata["since"] > FLOOR
 }
 
 
 def without_newest_defaults(mapping: Mapping[str, Any]) -> dict[str, Any]:
-    """Omit the settings from LEVEL_9 on that have their defaults. An older cluster refuses even their names."""
+    """Omit the settings above FLOOR that have their defaults. A cluster at that level refuses even their names."""
     return {
         name: value
         for name, value in mapping.items()

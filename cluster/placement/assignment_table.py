@@ -138,13 +138,12 @@ def _encode_for_group_0(assignment: Assignment) -> bytes:
     for replicas in (assignment.initial, assignment.target, assignment.leaving):
         row.append([list(replica) for replica in replicas])
     row += [assignment.next_replica, assignment.epoch, not assignment.is_moving]
-    needs_level_9 = assignment.home or assignment.reason or assignment.displaced
-    # Feature level 7 added `requested` and `origin`, level 9 `home` and `reason`, and level 10 `displaced`. They
-    # are stored only when in use, so that older nodes can read the row. Fields are found by position, so a row
-    # with later ones must also have the earlier ones.
-    if assignment.requested or needs_level_9:
+    has_later_fields = assignment.home or assignment.reason or assignment.displaced
+    # The further fields are stored only when in use. Fields are found by position, so a row with later ones must
+    # also have the earlier ones.
+    if assignment.requested or has_later_fields:
         row += [assignment.requested, _encode_origin(assignment.origin)]
-    if needs_level_9:
+    if has_later_fields:
         row += [assignment.home, assignment.reason]
     if assignment.displaced:
         row.append(assignment.displaced)

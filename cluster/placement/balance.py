@@ -74,7 +74,7 @@ class Balance(Struct, frozen=True):
     """The measured use of disks and cores."""
     group: int = 0
     topic: TopicSpread | None = None
-    """None while the cluster has older nodes (below feature level 9). Goals 2 and 3 are then ignored."""
+    """None until a partition is chosen. Goals 2 and 3 are then ignored."""
 
     def of_replica_move(self, donor: NodeLoad, recipient: NodeLoad) -> Gain | None:
         """Return the gain of moving the partition's replica, or None if it should stay."""

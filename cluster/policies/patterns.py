@@ -1,7 +1,4 @@
-"""Matches names against the regular expressions of policies, with the same result on every replica.
-
-Nodes of *feature level 7*, an older version, support fewer patterns; see `is_known_at_level_7`.
-"""
+"""Matches names against the regular expressions of policies, with the same result on every replica."""
 
 from __future__ import annotations
 
@@ -10,34 +7,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from cluster.patterns.pattern import Pattern, compile_pattern
-from cluster.patterns.structure import Structure
 from plait.wire.errors import SettingInvalid
 
 PATTERN_CHARACTERS_MAX = 1_000
 SIZE_MAX = 5_000
 """The most atoms and groups in a pattern, once its repetitions are unrolled."""
-
-_BODY = r"""
-    (?: \\.                    # an escape
-      | [^()\\]                # an ordinary character
-      | \( [^?()] [^()]* \)    # a plain group, without groups inside
-    )* \)
-"""
-"""The contents of a lookaround, and its closing parenthesis."""
-_LEVEL_7_LOOKAROUND = re.compile(
-    rf"""
-    # A whole pattern that excludes some text, such as ^((?!tmp).)*$
-      ^ \^ \( (\?:)? \(\?! {_BODY} \. \) [*+] \$ $
-    # Lookaheads at the start, after an optional literal prefix, such as ^(?!amq) or (?i)^app-(?=x)
-    | ^ (\(\?i\))? \^ ([\w.:-] | \\\W)* ( \(\?[=!] {_BODY} )+
-    # Lookbehinds at the end, such as (?<!dlq)$
-    | ( \(\?<[=!] {_BODY} )+ \$ $
-    """,
-    re.VERBOSE,
-)
-"""Finds, in a pattern's text, the three uses of lookaround that feature level 7 supports."""
-_BEYOND_RE2 = re.compile(r"\\[hmuMNUZ]|\(\?\w*[#aux]")
-"""Finds the escapes, comments and flags that RE2 lacks."""
 
 
 def check_pattern(pattern: str) -> Pattern:
@@ -97,15 +71,3 @@ class PatternSet:
             return keys
         required = re.compile("|".join(map(re.escape, self._by_text)))
         return filter(required.search, keys)
-
-
-def is_known_at_level_7(pattern: str) -> bool:
-    """Return whether nodes of feature level 7 match a pattern as this version does.
-
-    They know only RE2's syntax, and lookaround at the ends of a name.
-    """
-    with suppress(ValueError):
-        # Remove the lookaround that level 7 supports. Any that remains is unsupported.
-        structure = Structure(_LEVEL_7_LOOKAROUND.sub("", pattern), is_python=False)
-        return not (structure.has_lookaround or structure.needs_backtracking or _BEYOND_RE2.search(pattern))
-    return False  # the pattern could not be parsed

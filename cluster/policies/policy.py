@@ -15,10 +15,10 @@ from msgspec import Struct
 
 from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_9
 from cluster.model.field_tables import check_short_text, encode_arguments
-from cluster.model.level_rules import PLAIN, Keys, OneOf, Rule, When
+from cluster.model.level_rules import PLAIN, Keys, OneOf, Rule
 from cluster.model.rules import RETRY_TYPES
 from cluster.model.topic_settings import OVERFLOWS, QueueSettings, TopicSettings, setting_level
-from cluster.policies.patterns import check_pattern, is_known_at_level_7
+from cluster.policies.patterns import check_pattern
 from plait.wire.errors import SettingInvalid
 from plait.wire.names import NAME_BYTES_MAX
 from plait.wire.queue_arguments import interval_ms
@@ -240,17 +240,12 @@ def _limit_order(limit: Any) -> tuple[bool, int]:
     return is_unlimited, limit or 0
 
 
-def _is_beyond_level_7(pattern: object) -> bool:
-    return isinstance(pattern, str) and not is_known_at_level_7(pattern)
-
-
 def _key_level(key: _Key) -> Rule:
     """Add the key's choices to its rule, so that a test pins them."""
     return [key.since, OneOf(dict.fromkeys(key.values.schema.get("enum", ()), PLAIN))]
 
 
 POLICY_LEVELS: dict[str, Rule] = {
-    "pattern": When("any lookaround", _is_beyond_level_7, LEVEL_8),
     "apply_to": OneOf(dict.fromkeys(APPLY_TO, LEVEL_7)),
     "definition": Keys({name: _key_level(key) for name, key in KEYS.items()}),
 }

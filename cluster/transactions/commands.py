@@ -15,7 +15,7 @@ from cluster.model.command_table import CommandTable, command
 
 TRANSACTION_COMMAND = 45
 """First byte, which distinguishes transaction commands from offset and group commands in the same log."""
-# With `omits_default`, a last field that has its default is not encoded, so that older nodes can read the command.
+# With `omits_default`, a last field that has its default is not encoded.
 TRANSACTION_COMMANDS = CommandTable(first_byte=TRANSACTION_COMMAND, omits_default=True)
 
 
@@ -29,7 +29,7 @@ class BeginTransaction(Struct, frozen=True):
     timeout_ms: int
     log_time_ms: int
     user: str = ""
-    """The user who begins it. Encoded only if set, and logins need feature level 6."""
+    """The user who begins it. Encoded only if set."""
 
 
 @command(TRANSACTION_COMMANDS, 180, since=8, attempt=8)
@@ -104,7 +104,10 @@ class SettleOffsets(Struct, frozen=True):
     """
     log_time_ms: int
     supersedes: bool = False
-    """Whether Kafka offsets replace those that others staged earlier. Encoded only if set; needs level 7."""
+    """Whether Kafka offsets replace those that others staged earlier.
+
+    Replay only: it is False in logs from below feature level 7.
+    """
 
 
 @command(TRANSACTION_COMMANDS, 175, since=6)
@@ -145,7 +148,7 @@ class CompleteTransaction(Struct, frozen=True):
     next_id: int = -1
     """The producer id for the next transaction in protocol 2 (KIP-890), or -1 in protocol 1.
 
-    It equals `producer_id` until the epochs of that id run out. Encoded only if set; needs level 8.
+    It equals `producer_id` until the epochs of that id run out. Encoded only if set.
     """
 
 

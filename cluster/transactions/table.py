@@ -579,15 +579,15 @@ def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None
         sorted(transaction.groups),
         [list(outcome) for outcome in transaction.outcomes],
     ]
-    # Newer fields are stored only when they are in use, so that older nodes can read the row.
+    # The further fields are stored only when they are in use.
     is_kafka = transaction.number > 0
-    if transaction.user or is_kafka:  # from feature level 6 on
+    if transaction.user or is_kafka:
         row.append(transaction.user)
     if is_kafka:
         row.append(transaction.number)
         if transaction.previous:
             row.extend(transaction.previous)
-    named: dict[str, Any] = {}  # from feature level 8 on
+    named: dict[str, Any] = {}
     if transaction.attempt:
         named["attempt"] = transaction.attempt
     if transaction.successor:

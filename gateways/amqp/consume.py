@@ -7,7 +7,6 @@ counting a failure for that delay.
 
 from __future__ import annotations
 
-from cluster.model.features import LEVEL_9
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.consume_queue import Gets, QueueConsumer
@@ -120,13 +119,8 @@ def _ack(channel: Channel, method: methods.BasicAck) -> None:
     _settle(channel, method.delivery_tag, method.multiple, "ack")
 
 
-def _nack_action(channel: Channel) -> str:
-    """Return the action "nack", or "return" while the cluster has older nodes, which lack "nack"."""
-    return "nack" if channel.broker.topology.features >= LEVEL_9 else "return"
-
-
 def _nack(channel: Channel, method: methods.BasicNack) -> None:
-    _settle(channel, method.delivery_tag, method.multiple, _nack_action(channel) if method.requeue else "reject")
+    _settle(channel, method.delivery_tag, method.multiple, "nack" if method.requeue else "reject")
 
 
 def _reject(channel: Channel, method: methods.BasicReject) -> None:
@@ -141,7 +135,7 @@ def _recover(channel: Channel, method: methods.BasicRecover | methods.BasicRecov
         channel.send(methods.BasicRecoverOk())
     consumers = channel.state(Consumers)
     # As in basic.ack, tag 0 with `multiple` names every unacknowledged message.
-    consumers.settle(consumers.unacked.take(0, multiple=True), _nack_action(channel))
+    consumers.settle(consumers.unacked.take(0, multiple=True), "nack")
 
 
 HANDLERS: Handlers = {

@@ -9,8 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
-from cluster.model.features import LEVEL_7
-from cluster.model.rules import queue_rules
 from gateways.amqp import methods
 from gateways.amqp.channel import Channel, Handlers
 from gateways.amqp.errors import AmqpError, Code
@@ -18,7 +16,7 @@ from gateways.amqp.exclusive_queues import Deferred, ExclusiveOwner
 from gateways.amqp.reply_to import is_reply_queue, random_token, reply_consumer_exists
 from gateways.amqp.scope import Scope
 from node.broker import QueueStatus
-from plait.wire.errors import AlreadyExists, InUse, NotFound, PlaitError, SettingInvalid, Unavailable
+from plait.wire.errors import AlreadyExists, InUse, NotFound, PlaitError, Unavailable
 from plait.wire.queue_arguments import Declaration, declared_arguments, parse_declaration
 
 COUNT_MAX = 2**32 - 1
@@ -157,8 +155,6 @@ async def _create(scope: Scope, name: str, declaration: Declaration, owner: Call
     # A full name such as "shop.orders" may not tell which namespace the queue is in. `ambiguous_owner` then
     # returns the namespace, for the settings to record.
     settings = declaration.settings(scope.broker.names.ambiguous_owner(name))
-    if scope.broker.topology.features < LEVEL_7 and queue_rules(settings["attributes"]).dead_letters_rejected:
-        raise SettingInvalid(f"invalid arg 'x-overflow' for {declaration.label}: upgrade every node to use it")
     if owner is not None:
         settings |= {"exclusive": owner(), "replicas": 1}
     # Prefer this node for the queue if an AMQP client declares it. A management API client will not use the queue.

@@ -22,7 +22,6 @@ from cluster.catalogue.command_features import feature_to_propose
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import ChangeTopic, Command, DeleteTopic
 from cluster.model.definition_commands import ChangeClusterSettings, DeleteExchange, DeletePolicy, PutPolicies
-from cluster.model.features import LEVEL_9
 from cluster.model.subscription_commands import Unsubscribe
 from cluster.model.topic_settings import Settings
 from cluster.policies.policy import Policy
@@ -244,7 +243,7 @@ class Plan:
 
     def _record_passwords(self) -> list[Command]:
         commands = []
-        if self.after.catalogue.features >= LEVEL_9 and not self.document.errors:
+        if not self.document.errors:
             with self.document.errors_at(Place.of("users")):
                 commands = self._simulate([record_file_passwords(self.after, self.document)])
         return commands

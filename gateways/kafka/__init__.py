@@ -36,5 +36,5 @@ disconnected if there is none. For an error of one topic or partition, use `requ
 
 `request.broker` checks permissions. Its `topology` reads this node's copy of the catalogue, and `refresh` brings
 that copy up to date. `request.pacer` lets other tasks run during a long request: `admit(cost)` counts work and
-yields when the time slice is over, and `each` does so while iterating. `LEVEL_n` is a feature level.
+yields when the time slice is over, and `each` does so while iterating.
 '''

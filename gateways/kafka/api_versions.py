@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from cluster.model.features import LEVEL_8
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.api_versions import API_VERSIONS
 from gateways.kafka.session import Handlers, Request, Response
@@ -48,8 +47,6 @@ def api_versions(request: Request) -> Response:
         for name, feature in FEATURES.items()
         if feature.api_key in apis and feature.api_version in apis[feature.api_key].versions
     }
-    # Transaction protocol 2 (KIP-890) is finalized once every node supports it.
-    has_protocol_2 = request.session.node.access.catalogue.features >= LEVEL_8
     return {
         "error_code": Code.UNSUPPORTED_VERSION if body is None else Code.NONE,
         "api_keys": [
@@ -66,11 +63,10 @@ def api_versions(request: Request) -> Response:
             for name, feature in features.items()
             if feature.min_level > 0 or request.version >= LEVEL_0_SINCE
         ],
-        "finalized_features_epoch": 1 if has_protocol_2 else 0,  # clients keep the highest epoch's features
+        "finalized_features_epoch": 1,  # clients keep the highest epoch's features
         "finalized_features": [
             {"name": name, "min_version_level": feature.level, "max_version_level": feature.level}
             for name, feature in features.items()
-            if has_protocol_2 or name != "transaction.version"
         ],
     }
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import trio
 
-from cluster.model.features import LEVEL_8
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.fetch import reads_uncommitted
 from gateways.kafka.offsets_topic import locate_in_offsets
@@ -71,8 +70,7 @@ async def list_offsets(request: Request) -> Response:
 
 async def _tier_offset(request: Request, name: str, partition: int, timestamp: int) -> Response:
     """Answer one of tiered storage's lookups, which all follow from the first offset on the local disk."""
-    at = "local" if request.broker.topology.features >= LEVEL_8 else "start"  # older nodes have no tiering
-    first_local = await request.broker.logs.locate(name, partition, at, uncommitted=True).wait()
+    first_local = await request.broker.logs.locate(name, partition, "local", uncommitted=True).wait()
     has_tiered_records = first_local.offset > first_local.start  # `start` is the log's start, with tiered records
     if timestamp != EARLIEST_LOCAL and not has_tiered_records:
         return {}

@@ -12,7 +12,6 @@ from collections.abc import Hashable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from cluster.model.features import LEVEL_7
 from gateways.kafka.admin_requests import AdminRequest, concurrently
 from gateways.kafka.broker_configs import CLUSTER_SOURCE, topic_defaults
 from gateways.kafka.configs import DEFAULT_SOURCE, TOPIC_SOURCE, values_of
@@ -133,10 +132,6 @@ def _check_assignments(request: Request, assignments: Sequence[Any], replicas: i
         raise KafkaError(
             Code.INVALID_REPLICA_ASSIGNMENT,
             f"Plait places replicas itself; omit the assignment, or list all of the nodes {all_hosts}",
-        )
-    if request.session.node.access.catalogue.features < LEVEL_7:
-        raise KafkaError(
-            Code.INVALID_REPLICA_ASSIGNMENT, "an assignment needs feature level 7; omit it, or upgrade all nodes"
         )
 
 

@@ -20,7 +20,6 @@ from typing import Any
 from msgspec import Struct
 
 from cluster.model import kafka_configs
-from cluster.model.features import LEVEL_6
 from cluster.model.kafka_configs import ATTRIBUTE_PREFIX, CREATED
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.session import Request
@@ -271,7 +270,7 @@ class TopicConfigs:
             if setting:
                 settings[setting] = value
         limits = _local_limits({name: attributes.get(ATTRIBUTE_PREFIX + name) for name in _TIERING})
-        if has_tiering:  # send only the local limits that change, because older nodes do not know these settings
+        if has_tiering:  # send only the local limits that change
             settings |= {
                 key: value for key, value in limits.items() if value != getattr(self._settings, key, None)
             }
@@ -326,9 +325,8 @@ def new_topic_settings(request: Request, given: Mapping[str, str | None]) -> dic
     own retry succeeds, while another request is told that the topic exists.
     """
     settings = TopicConfigs(None, request.broker.limits.max_record_bytes).to_settings(given)
-    if request.broker.topology.features >= LEVEL_6:
-        created = {CREATED: request.session.env.random.randbytes(8).hex()}
-        settings["attributes"] = settings.get("attributes", {}) | created
+    created = {CREATED: request.session.env.random.randbytes(8).hex()}
+    settings["attributes"] = settings.get("attributes", {}) | created
     return settings
 
 

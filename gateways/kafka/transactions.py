@@ -89,8 +89,7 @@ async def end_txn(request: Request) -> Response:
         given = await request.broker.producers.end_epoch(_key(body), body.committed)
     except errors.PlaitError as error:
         return {"error_code": _code(request, error)}
-    # `given` has the id and epoch for the next transaction, or is None if they stay the same.
-    return {"producer_id": given.producer_id, "producer_epoch": given.epoch} if given else {}
+    return {"producer_id": given.producer_id, "producer_epoch": given.epoch}  # for the next transaction
 
 
 async def txn_offset_commit(request: Request) -> Response:

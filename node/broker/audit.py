@@ -49,7 +49,7 @@ class AuditEntry(Struct):
     subject: str = ""
     """Who the client's login token was issued to, if it used one."""
     outcome: str = ""
-    """RUNNING, DONE, REFUSED or an error's code. Empty from an older node."""
+    """RUNNING, DONE, REFUSED or an error's code."""
 
 
 class AuditedRequest:

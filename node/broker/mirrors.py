@@ -17,8 +17,7 @@ from msgspec import msgpack
 
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import ChangeMirrors
-from cluster.model.features import LEVEL_9, LEVEL_10
-from cluster.model.mirror_commands import ApproveFinish, MirrorNote, RecordCopiedGroups
+from cluster.model.mirror_commands import ApproveFinish, RecordCopiedGroups
 from cluster.model.topic_settings import QueueSettings
 from node.broker.mirror_descriptions import describe_local, describe_vhost, queue_rules
 from node.broker.overview.collector import Gateway
@@ -60,7 +59,6 @@ class MirrorOperations(BrokerService):
     async def run(self, operation: Operation[Any]) -> bytes:
         """Run one operation, and return its result as MessagePack."""
         await self._metadata.read_barrier()
-        self._catalogue.check_level(LEVEL_9)
         result: object = None
         match operation:
             case ops.DescribeSite(user):
@@ -82,11 +80,12 @@ class MirrorOperations(BrokerService):
             case ops.Update(change):
                 await self._submit(change)
             case ops.Approve(names, request_id):
-                result = await self._note(ApproveFinish(names, request_id, self._clock.wall_ms()))
+                await self._metadata.submit(ApproveFinish(names, request_id, self._clock.wall_ms()))
+                result = True
             case ops.NoteGroups(run, groups):
                 if sum(map(len, groups.values())) > ops.GROUPS_MAX:
                     raise BadRequest(f"a note has at most {ops.GROUPS_MAX} groups; nothing was stored")
-                await self._note(RecordCopiedGroups(run, groups, self._clock.wall_ms()))
+                await self._metadata.submit(RecordCopiedGroups(run, groups, self._clock.wall_ms()))
             case ops.ReadGroups(names):
                 result = {name: self._catalogue.mirror_notes.groups.get(name, {}) for name in names}
             case ops.Finish(epochs):
@@ -186,13 +185,6 @@ class MirrorOperations(BrokerService):
             raise Overloaded(f"{queue.name} is full, with a limit of {rules.max_messages:,} messages")
         if rules.max_bytes is not None and status.size_bytes + size_bytes > rules.max_bytes:
             raise Overloaded(f"{queue.name} is full, with a limit of {rules.max_bytes:,} bytes")
-
-    async def _note(self, note: MirrorNote) -> bool:
-        """Store a note, and return True. In a cluster that is still being upgraded, mirrors do without."""
-        if self._catalogue.features < LEVEL_10:
-            return False
-        await self._metadata.submit(note)
-        return True
 
     async def _submit(self, change: Change) -> None:
         await self._metadata.submit(ChangeMirrors(msgpack.encode(change), self._clock.wall_ms()))

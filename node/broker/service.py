@@ -99,15 +99,6 @@ class BrokerService:
             offsets |= await promise.wait()
         return offsets
 
-    def _retry_at_level(self, needed: int, request: Callable[[], Promise[T]]) -> Promise[T]:
-        """Call `request` if the cluster has a feature level that the local catalogue lacks, and else refuse."""
-
-        async def retry() -> T:
-            await self._metadata.require_level(needed)
-            return await request().wait()
-
-        return self._spawn("feature level", retry())
-
     def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:
         return spawn(self._tasks, f"broker/{name}", work)
 

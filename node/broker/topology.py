@@ -13,7 +13,6 @@ from msgspec import Struct
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.catalogue.replica_plans import ReplicaPlans
-from cluster.model.features import LEVEL_9
 from cluster.model.move_commands import RequestMove
 from cluster.placement.assignment import Assignment, Placement
 from cluster.placement.leader_lookup import Leader
@@ -175,7 +174,7 @@ class Topology(BrokerService):
     def read_replicas(self, group: int, rack: str, offset: int, listener: str) -> list[int]:
         """As the leader, return the nodes of the followers from which a client in `rack` can read."""
         partition = self._replicas.partition_of(group)  # this node's replica, whose `failure` is None if it leads
-        if partition is None or partition.failure is not None or self._catalogue.features < LEVEL_9:
+        if partition is None or partition.failure is not None:
             return []
         if not partition.state.start_offset <= offset <= partition.state.next_offset:
             return []

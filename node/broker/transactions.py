@@ -15,7 +15,6 @@ from typing import Any
 from msgspec import Struct, convert
 
 from cluster.auth.producer_ids import bind_producer_id
-from cluster.model.features import LEVEL_7, LEVEL_8
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MIN, Decision, ProducerEpoch
@@ -67,18 +66,14 @@ class BrokerTransactions(BrokerService):
         self.check_timeout(timeout_ms, TRANSACTION_MS_MIN)
         producer_id = await self.new_producer_id(user)
         request: Rpc[ProducerEpoch] = BeginTransactionRpc(name, producer_id, timeout_ms, user)
-        if attempt and self._catalogue.features >= LEVEL_8:  # older nodes know only the unnumbered request
+        if attempt:
             request = BeginAttemptRpc(name, producer_id, timeout_ms, user, attempt)
         return await self._rpc.call(self._coordinator(name), request).wait()
 
     async def new_producer_id(self, user: str) -> int:
-        """Allocate a producer id that only `user` may use.
-
-        Below feature level 7, any user may use it. That is because an older coordinator keeps the producer id when
-        another user takes over a transactional id, and an id bound to the first user would lock the second out.
-        """
+        """Allocate a producer id that only `user` may use."""
         producer_id, _ = await self._metadata.new_producer()
-        return bind_producer_id(producer_id, user) if self._catalogue.features >= LEVEL_7 else producer_id
+        return bind_producer_id(producer_id, user)
 
     @spawned("join")
     async def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
@@ -196,11 +191,8 @@ class BrokerTransactions(BrokerService):
 
         A `serial` orders one producer's transactions. For Plait's own clients it is the producer's epoch.
         """
-        # The command's optional fourth argument selects level 7's higher limits. Older nodes cannot read it.
-        has_level_7 = self._catalogue.features >= LEVEL_7
-        if has_level_7:
-            return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, has_level_7))
-        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms))
+        has_high_limits = True
+        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, has_high_limits))
 
     async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]

@@ -15,7 +15,6 @@ from msgspec import msgpack
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.model.comparison_commands import KeepReplica, RequestComparison
-from cluster.model.features import LEVEL_10
 from node.comparison.hashes import ReplicaHashes
 from node.comparison.report import LISTED_MAX, ComparisonProgress, describe_comparisons
 from node.comparison.sweep import Sweep
@@ -32,7 +31,7 @@ from replication.runtime.promise import Promise, spawn
 _logger = structlog.get_logger("plait.node")
 
 CHANNEL = "comparison"
-"""Peer channel. Needs feature level 10."""
+"""Peer channel."""
 RECHECK_MS = 15_000
 """The interval at which the groups with an open mismatch are compared again."""
 WAIT_MS_MAX = 60_000
@@ -77,7 +76,6 @@ class Comparer:
 
         `keep` maps the names of partitions with a mismatch to the nodes whose replicas the others must follow.
         """
-        await self._metadata.require_level(LEVEL_10)  # an older leader does not serve the channel
         leader = self._metadata.leader
         if leader in (0, self._groups.node_id):
             return await self._progress_here(request, keep)
@@ -155,7 +153,7 @@ class Comparer:
 
     def _wait_ms(self) -> int | None:
         """Return the time until this node has something to compare, or None if it has nothing planned."""
-        if not self._metadata.replica.ready or self._catalogue.features < LEVEL_10:
+        if not self._metadata.replica.ready:
             return None
         wait_ms = self._until_all_ms()
         if self._catalogue.comparisons.mismatches:

@@ -33,7 +33,7 @@ from replication.storage.throttle import Throttle
 _logger = structlog.get_logger("plait.node")
 
 CHANNEL = "replica-hashes"
-"""Peer channel. Needs feature level 10."""
+"""Peer channel."""
 REACH_INDEX_MS = 2_000
 """How long a replica may take to apply the entries up to the compared index."""
 HASH_TIMEOUT_MS = 300_000

@@ -48,7 +48,7 @@ from cluster.consumer_groups.kafka.consumer_protocol import HEARTBEAT_COMMAND, a
 from cluster.consumer_groups.limits import LEVEL_6_LIMITS, LIMITS
 from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
-from cluster.model.features import LEVEL_6, LEVEL_7
+from cluster.model.features import FEATURES
 from cluster.transactions.commands import TRANSACTION_COMMAND
 from node.clock.cluster_clock import ClockStatus
 from node.coordinator.command_levels import REWIND_COMMAND, coordinator_level
@@ -86,12 +86,12 @@ SNAPSHOT_FORMAT = 4
 """Newest snapshot format.
 
 Format 1 has the offsets, 2 adds groups, 3 transactions and 4 classic groups. Format 1 is no longer written. Of the
-others, a snapshot uses the oldest that can hold the state, so that older nodes can read it.
+others, a snapshot uses the oldest that can hold the state.
 """
 LEVEL_7_PREFIX = b"\xf7"
-"""Precedes each command that is written at feature level 7 or above.
+"""Precedes each command.
 
-A command without it is applied with the limits of level 6, so replaying an old log gives the same results.
+Replay only: a log from below feature level 7 has commands without it, which are applied with LEVEL_6_LIMITS.
 """
 HEARTBEAT_WAIT_MS_MAX = 30_000
 """Maximum long-poll time of a heartbeat."""
@@ -303,7 +303,7 @@ class Coordinator(Actor):
         partition_count: Callable[[int], int | None],
         send_marker: SendMarker,
         find_topic: Callable[[str | int], Topic | None] = lambda key: None,
-        features: Callable[[], int] = lambda: LEVEL_6,
+        features: Callable[[], int] = lambda: FEATURES,
         clock_status: ClockStatus | None = None,
         configs_of: Callable[[str], GroupConfig] = lambda group: GroupConfig({}),
         has_same_voters: Callable[[int], bool] = lambda group: True,
@@ -317,7 +317,7 @@ class Coordinator(Actor):
         self.state = CoordinatorState(self._wake_members)
         gate = LogGate(features, coordinator_level)
         self.replica = CommandReplica(scheduler, name, self.state, refusal, self._on_role_change, gate)
-        self.replica.before_submit = lambda command: LEVEL_7_PREFIX + command if features() >= LEVEL_7 else command
+        self.replica.before_submit = lambda command: LEVEL_7_PREFIX + command
         transactions = self.state.transactions
         self.transactions = TransactionCoordinator(
             scheduler, self.replica, transactions.table, send_marker, wall_ms
@@ -332,8 +332,6 @@ class Coordinator(Actor):
             self.state.positions, find_topic, lambda topic_id: partition_count(topic_id) == 0, wall_ms
         )
         self.replica.handover_note = lambda: write_note(self.shares, self.classic, self.tickets)
-        self.features = features
-        """Returns the cluster's feature level."""
         self._find_topic = find_topic
         self._configs_of = configs_of
         self.has_same_voters = has_same_voters
@@ -388,7 +386,7 @@ class Coordinator(Actor):
 
     def _note_empty(self, name: str) -> None:
         """Record that a group's last Kafka member has left, which restarts the expiry of its offsets."""
-        if self.replica.ready and self.features() >= LEVEL_7:
+        if self.replica.ready:
             self.classic.submit(NoteEmpty(name, self.wall_ms()))
 
     # Requests

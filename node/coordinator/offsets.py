@@ -14,7 +14,7 @@ Log commands, big-endian:
 A Kafka client's commit ends with a CBOR array that has [leader epoch, metadata] for each offset. In such a
 commit, a negative offset deletes the stored one.
 
-In any other commit, a negative offset is a *pending start* (feature level 7, see plait/wire/native/pending.py). It
+In any other commit, a negative offset is a *pending start* (see plait/wire/native/pending.py). It
 encodes where a new subscription should begin, such as at a time, in a partition that had no leader to look up the
 offset. A pending start never replaces a stored value, and only native readers see it. The coordinator resolves it
 to an offset when the partition returns.
@@ -100,7 +100,7 @@ class CommitOffsets(msgspec.Struct, frozen=True):
     """Log index of the latest seek that the reader has seen. The commit fails if there is a newer one."""
     is_seek: bool = False
     annotations: tuple[Annotation, ...] = ()
-    """One for each position if a Kafka client commits, otherwise empty. Needs feature level 6."""
+    """One for each position if a Kafka client commits, otherwise empty."""
 
 
 class ForgetTopic(msgspec.Struct, frozen=True):
@@ -532,7 +532,7 @@ class OffsetStore:
             for name, by_topic in sorted(self._seek_epochs.items())
         ]
         view = self._snapshot_views.begin(partial(_row, self._topics, self._kafka))
-        # `expiry` holds the snapshot's optional last field. Without it, older nodes can read the snapshot.
+        # `expiry` holds the snapshot's optional last field.
         expiry = [self._last_expiry_ms] if self._kafka or self._last_expiry_ms else []
         return _snapshot(self.last_log_time_ms, list(self._topics), view, seek_epochs, expiry)
 

@@ -159,7 +159,7 @@ class StagedOffsets:
                 self._count -= _size(commit)
                 if command.committed and staged.serial == command.serial and self._is_current(commit):
                     self.positions.store(replace(commit, log_time_ms=self.log_time_ms))
-                    # `supersedes` is never set below feature level 7. `commit` still has the time of its staging.
+                    # `commit` still has the time of its staging.
                     if command.supersedes and commit.annotations:
                         self.supersede(commit, before_ms=commit.log_time_ms)
         self._fences.end(self.log_time_ms, command.producer_id, command.serial, command.until_ms)

@@ -12,7 +12,7 @@ from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "cpu-use"
-"""Peer channel. Needs feature level 9."""
+"""Peer channel."""
 TIMEOUT_MS = 1_000
 SPARE_PERCENT = 70
 """A node that uses less of its core may take over the leadership of partitions whose clients are near it."""

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from cluster.catalogue.cluster_settings import LEADER_LOCALITY_S_DEFAULT
 from cluster.catalogue.machine import Catalogue
 from cluster.model.commands import SetHomes
-from cluster.model.features import LEVEL_9
 from cluster.model.nodes import Node
 from cluster.placement.leaders import LeaderGoals, choose_leader
 from node.locality.cpu import CpuUse
@@ -93,7 +92,7 @@ class Homes:
             self._traffic.clear()
             settings = self._catalogue.settings
             follows_clients = settings.leader_locality_s is not None and not settings.moves_paused
-            if self._catalogue.features >= LEVEL_9 and follows_clients:
+            if follows_clients:
                 await self._review(self._last_window)
 
     async def _wait_one_window(self) -> None:

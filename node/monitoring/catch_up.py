@@ -10,8 +10,6 @@ from __future__ import annotations
 from typing import Any
 
 from node.monitoring.health import Health
-from node.monitoring.status import CHANNEL as STATUS_CHANNEL
-from node.monitoring.status import STATUS_MS, AskStatus, NodeStatus
 from node.raft_groups.registry import GroupRegistry
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
@@ -74,12 +72,9 @@ class CatchUpCheck:
         targets: dict[int, int] = {}
         for node in sorted(leaders - {NO_LEADER, self._groups.node_id}):
             try:
-                leader_targets = await self._ask(node)
+                targets |= await self._ask(node)
             except PlaitError:
                 return f"node {node}, which leads replicas on this node, has not reported their lag yet"
-            if leader_targets is None:
-                return f"replicas on this node are catching up with node {node}"
-            targets |= leader_targets
         deadline_ns = self._clock.monotonic_ns() + CAUGHT_UP_MS * NS_PER_MS
         await self._wait_until_reached(targets)
         self._rounds += 1
@@ -120,26 +115,19 @@ class CatchUpCheck:
         group = self._groups.opened.get(group_id)
         return group is not None and group.applied_index < index and self._is_awaited(group)
 
-    async def _ask(self, node: int) -> dict[int, int] | None:
+    async def _ask(self, node: int) -> dict[int, int]:
         """Return the index to reach in each group that `node` leads and in which this node lags.
 
-        An older node cannot give indexes. The result is then None while this node lags. Raises PlaitError.
+        Raises PlaitError.
         """
         targets: dict[int, int] = {}
-        try:
-            while True:
-                request = AskTargets(after_group=max(targets, default=-1))
-                page, _ = await self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=ASK_MS).wait()
-                for target in map(Target.from_head, page):
-                    targets[target.group] = target.commit_index
-                if len(page) < TARGETS_MAX:
-                    return targets
-        except PlaitError:  # an older version refuses this channel, but its status lists the replicas that lag
-            head, _ = await self._peers.call(
-                node, STATUS_CHANNEL, AskStatus().to_head(), timeout_ms=STATUS_MS
-            ).wait()
-            lagging = NodeStatus.from_head(head).status["lagging"]
-            return None if any(replica["node"] == self._groups.node_id for replica in lagging) else {}
+        while True:
+            request = AskTargets(after_group=max(targets, default=-1))
+            page, _ = await self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=ASK_MS).wait()
+            for target in map(Target.from_head, page):
+                targets[target.group] = target.commit_index
+            if len(page) < TARGETS_MAX:
+                return targets
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         after_group = AskTargets.from_head(head).after_group

@@ -28,7 +28,7 @@ def describe_moves(catalogue: Catalogue) -> dict[str, Any]:
 
 
 def take_leader_moves(reports: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Remove the leader moves from the nodes' reports, and return the newest. An older node reports none."""
+    """Remove the leader moves from the nodes' reports, and return the newest."""
     moves = [move for report in reports for move in report.pop("leader_moves", ())]
     moves.sort(key=lambda move: move["age_ms"])
     return moves[:LISTED_LEADER_MOVES]

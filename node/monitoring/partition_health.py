@@ -80,7 +80,7 @@ class PartitionHealth:
     ) -> None:
         """`reports` maps each node to its report. `hung` has the nodes whose disks hang.
 
-        A node that is up has no report if it runs an older version, or has answered too late.
+        A node that is up has no report if it has answered too late.
         """
         self._catalogue = catalogue
         self._up = set(up)

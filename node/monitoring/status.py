@@ -80,7 +80,7 @@ class NodeStatus(Message):
 
 
 class AskSetup(Message):
-    """The response is SetupReport. Version 0.4 refuses it."""
+    """The response is SetupReport."""
 
     TAG = "setup"
 
@@ -140,8 +140,7 @@ class StatusService:
             try:
                 head, payload = await promise.wait()
                 reports[node_id] = dict(NodeStatus.from_head(head).status)
-                if payload:  # version 0.1 sends none
-                    led[node_id] = dict(cbor2.loads(bytes(payload)))
+                led[node_id] = dict(cbor2.loads(bytes(payload)))
             except (PlaitError, LookupError, TypeError, ValueError, cbor2.CBORError):
                 continue  # the status shows that this node has not answered
         _shorten(reports)

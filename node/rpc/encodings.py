@@ -54,7 +54,7 @@ class Header(Struct, frozen=True):
     payload: str = ""
     """The name of a field to send as the payload instead, if any. It must hold a list of values or of pairs."""
     omits_default: bool = False
-    """Whether the last field is left out if it has its default, so that older nodes can decode the request."""
+    """Whether the last field is left out if it has its default."""
     result: Literal["payload", "header", "empty"] = "payload"
     """Where the response carries the result."""
 

@@ -121,7 +121,7 @@ class DescribeRpc(PartitionRpc[PartitionStats]):
     def encode_response(cls, result: PartitionStats) -> Response:
         shared: dict[str, list[Any]] = {}
         for name, (backlog, leased, consumers) in result.shared.items():
-            shared[name] = [backlog, leased, consumers]  # older nodes read and send only these
+            shared[name] = [backlog, leased, consumers]
             # Two more parts follow: whether the subscription is attended (it has a consumer or was polled
             # recently), and the codes that say why it is stuck. They are left out if the receiver would assume
             # the same anyway: that it is not stuck, and that it is attended exactly if it has consumers.
@@ -211,17 +211,13 @@ class ReleaseLeasesRpc(MailboxRpc[None]):
         return True
 
     def encode_request(self) -> Response:
-        # older nodes ignore the fields that they do not know
         return [self.cancelled, *map(int, self.loss)], [encode_plain(self.consumers)]
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> ReleaseLeasesRpc:
         consumers = [str(consumer) for consumer in decode_plain(bytes(payload))]
-        if not fields:  # from an older node
-            return cls(consumers)
         cancelled, *loss_fields = fields
-        # An older node sends no loss, and a newer one may send more fields than this one knows.
-        loss = Loss(*loss_fields[: len(Loss._fields)]) if loss_fields else CRASHED
+        loss = Loss(*loss_fields[: len(Loss._fields)])  # a newer node may send more fields than this one knows
         return cls(consumers, bool(cancelled), loss)
 
 

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from cluster.model.features import LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10
+from cluster.model.features import LEVEL_6, LEVEL_8, LEVEL_9, LEVEL_10
 from cluster.transactions.commands import (
     BeginAttempt,
     ExtendTransaction,
@@ -313,5 +313,5 @@ class TransactionMarkerRpc(Rpc[None]):
         if not self.committed:  # the producer may have given up on offsets that are still on their way
             coordinator.tickets.drop(self.producer_id)
         # With `supersedes`, the offsets replace those that other open transactions sent earlier, as in Kafka.
-        command = SettleOffsets(*marker, coordinator.wall_ms(), supersedes=coordinator.features() >= LEVEL_7)
+        command = SettleOffsets(*marker, coordinator.wall_ms(), supersedes=True)
         coordinator.replica.submit(encode_transaction_command(command)).then(promise.complete_from)

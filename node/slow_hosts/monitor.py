@@ -21,7 +21,6 @@ import structlog
 from msgspec import Struct
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import LEVEL_9
 from node.slow_hosts.delays import DelayMeter, Delays, RecentDelays, keep_worst
 from node.slow_hosts.judgement import (
     Recovery,
@@ -39,7 +38,7 @@ from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "delays"
-"""Peer channel. Needs feature level 9."""
+"""Peer channel."""
 INTERVAL_MS = 1_000
 
 _logger = structlog.get_logger("plait.node")
@@ -110,8 +109,6 @@ class SlowHosts:
             return
         self._due_ms = self._now_ms() + INTERVAL_MS
         delays = self._meter.take()
-        if self._catalogue.features < LEVEL_9:  # an older node would hand leaderships back to the slow host
-            return
         first_shard = self._catalogue.host_of(self._node_id)
         if first_shard == self._node_id:
             self._judge(delays)

@@ -1,4 +1,4 @@
-"""Sends one request that needs feature level 9 with the SDK's default deadline, and prints the error."""
+"""Sends one request that needs feature level 11 with the SDK's default deadline, and prints the error."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import plait
 async def main(address: str) -> None:
     async with plait.connect(address) as client:
         try:
-            await client.set_policy("fair", "^jobs", {"fair_by": "key"})
+            await client.resize("jobs", partitions=2)
         except plait.Unavailable as error:
             print(error)
 

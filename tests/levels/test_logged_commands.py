@@ -23,8 +23,8 @@ def cluster_of(*levels: int) -> CatalogueHarness:
     return harness
 
 
-def policy_commands(definition: dict, pattern: str = "^jobs") -> list:
-    fields = ["p", pattern, "all", 0, definition, False]
+def policy_commands(definition: dict) -> list:
+    fields = ["p", "^jobs", "all", 0, definition, False]
     return [PutPolicy("/", *fields, 5), PutPolicies("/", [fields], 5)]
 
 
@@ -70,11 +70,9 @@ def test_a_level_that_is_about_to_be_activated_is_worth_a_retry():
 
 
 def test_what_no_replica_has_ever_refused_is_applied():
-    policy, _ = policy_commands({"max-length": 5}, pattern="a(?=b)c")
     exchange = DeclareExchange("/", "x", "direct", True, False, False, {"x-delayed-type": "x-consistent-hash"}, 5)
-    for level, command in (7, policy), (6, exchange):
-        assert feature_to_propose(command) > level
-        assert cluster_of(level, FEATURES).changes(command)
+    assert feature_to_propose(exchange) > 6
+    assert cluster_of(6, FEATURES).changes(exchange)
 
 
 def test_a_delayed_exchange_needs_the_second_release():

@@ -78,11 +78,14 @@ class DeleteGroup(Struct, frozen=True, array_like=True, tag=5, omit_defaults=Tru
 
     group: str
     unstages: bool = False
-    """Whether the offsets that open Kafka transactions have staged are deleted too. Needs feature level 9."""
+    """Whether the offsets that open Kafka transactions have staged are deleted too.
+
+    Replay only: it is False in logs from below feature level 9.
+    """
 
 
 class NoteEmpty(Struct, frozen=True, array_like=True, tag=6):
-    """Keep a group whose last Kafka member has left, and restart its offsets' expiry. Needs feature level 7."""
+    """Keep a group whose last Kafka member has left, and restart its offsets' expiry."""
 
     group: str
     log_time_ms: int

@@ -1,7 +1,7 @@
 """Kafka's consumer protocol (KIP-848) on broker-assigned groups: one heartbeat joins, updates and leaves.
 
 The member epoch is the member's generation. A heartbeat is replicated only if it changes the state, as the byte
-HEARTBEAT_COMMAND followed by a MessagePack array. It needs feature level 6.
+HEARTBEAT_COMMAND followed by a MessagePack array.
 """
 
 from __future__ import annotations

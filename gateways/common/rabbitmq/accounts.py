@@ -7,7 +7,6 @@ from base64 import b64decode, b64encode
 from cluster.auth.passwords import is_imported, parse_hash
 from cluster.auth.patterns import NO_NAME, expression_of, rules_of
 from cluster.auth.users import User as StoredUser
-from cluster.model.features import LEVEL_8
 from node.broker import BrokerSession, Grant
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import IMPORTED, MECHANISM, SHA_512, parse_imported
@@ -74,8 +73,7 @@ def grant_of(session: BrokerSession, namespace: str, permission: Permission) -> 
         if expression_of(stored) == expression:
             rules[right] = stored
         else:
-            # From feature level 8 on, a rule keeps the expression's exact text. Older nodes need it simplified.
-            rules[right] = rules_of(expression, as_given=session.topology.features >= LEVEL_8)
+            rules[right] = rules_of(expression)
     # Monitoring users often have a permission that matches nothing, which only admits them to the virtual host.
     # Plait stores no permission without rules, so they get NO_NAME, a rule that gives no right on any name.
     matches_nothing = all(getattr(permission, right) in ("", "^$") for right in RIGHTS)

@@ -21,11 +21,9 @@ from cluster.auth.principal import Principal
 from cluster.auth.users import User as StoredUser
 from cluster.exchanges.table import RESERVED_PREFIX, TYPES
 from cluster.exchanges.virtual_hosts import VirtualHost
-from cluster.model.features import FEATURES, LEVEL_8
 from cluster.model.topic_settings import settings_to_mapping
 from cluster.policies.policy import IMPORTED_KEYS, check_policy
 from gateways.common.rabbitmq import accounts
-from gateways.common.rabbitmq.levels import level_of_definitions
 from node.broker import BindingInfo, Broker, BrokerSession, ExchangeInfo, Grant, Policy
 from node.broker.access.virtual_hosts import LIMITS, quotas_of
 from node.broker.admin.previews import Change, Preview
@@ -103,14 +101,8 @@ class Importer:
         """The policy changes that a dry run would make, for the preview in its report."""
 
     async def run(self, definitions: file.Definitions) -> Report:
-        """Import all that can be imported. Raises only errors after which the import can be rerun.
-
-        If the file needs a feature level that the cluster lacks, nothing is imported.
-        """
+        """Import all that can be imported. Raises only errors after which the import can be rerun."""
         await self._admin.topology.refresh().wait()
-        catalogue = self._broker.access.catalogue
-        if catalogue.features < FEATURES:
-            catalogue.check_level(await level_of_definitions(definitions))
         listed = {vhost.name: vhost for vhost in definitions.vhosts}
         with ExitStack() as sessions:
             names = dict.fromkeys([*listed, *(item.vhost for item in definitions.in_vhosts())])
@@ -196,8 +188,10 @@ class Importer:
                 failed = highest_failed.get(is_operator)
                 if failed is not None and failed.priority > given.priority:
                     raise SettingInvalid(f"it could apply in place of {failed.name!r}, which failed")
-                definition = self._definition(given)
-                policy = Policy(given.name, given.pattern, given.apply_to, given.priority, definition, is_operator)
+                self._note_unused_keys(given)
+                policy = Policy(
+                    given.name, given.pattern, given.apply_to, given.priority, given.definition, is_operator
+                )
                 check_policy(policy)
                 valid.append((policy, self._outcome(stored.get((given.name, is_operator)), policy)))
                 is_valid = True
@@ -219,19 +213,11 @@ class Importer:
             for _, outcome in valid:
                 self._count("policy", outcome)
 
-    def _definition(self, policy: file.Policy) -> file.Table:
-        """Return a policy's definition to store. IMPORTED_KEYS, such as ha-mode, are accepted but do nothing."""
+    def _note_unused_keys(self, policy: file.Policy) -> None:
+        """IMPORTED_KEYS, such as ha-mode, are stored but do nothing."""
         unused = [key for key in policy.definition if key in IMPORTED_KEYS]
         if unused:
             self._note("policy", policy.vhost, policy.name, f"these keys have no effect: {', '.join(unused)}")
-        if not unused or self._admin.topology.features >= LEVEL_8:
-            return policy.definition
-        # Older nodes refuse these keys. But a policy's keys decide to which queue types it applies, so they are
-        # replaced with another key that does nothing, and applies to the same types.
-        stand_in: file.Table = (
-            {"queue-master-locator": "balanced"} if "ha-mode" in unused else {"queue-version": 2}
-        )
-        return stand_in | {key: value for key, value in policy.definition.items() if key not in unused}
 
     async def _exchange(self, session: BrokerSession, given: file.Resource) -> Outcome | None:
         if not given.name or given.name.startswith(RESERVED_PREFIX):

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from cluster.auth.issuer_changes import check_keeps_mappings
 from cluster.auth.issuers import Issuer
-from cluster.auth.passwords import check_new_hash, parse_pair, readable_at
+from cluster.auth.passwords import check_new_hash, parse_pair
 from cluster.model.account_commands import PutAccountKeepingLogins, PutIssuer, RotatePassword, SetDefaultNamespace
 from cluster.model.commands import Command
 from gateways.definitions import schema
@@ -40,9 +40,8 @@ def put_user(state: State, place: Place, body: Any) -> Iterator[Command]:
         check_new_name(name)
     if state.tables.vhosts.of_namespace(new.namespace) is None:
         raise NotFound(f"there is no namespace {new.namespace!r:.100}; list it under `namespaces`")
-    # `pair` is one string with the password's SCRAM verifiers for SHA-256 and SHA-512. The second is left out
-    # while the cluster has nodes that cannot read it.
-    pair = readable_at(state.catalogue.features, new.password_hash) if new.password_hash else ""
+    # `pair` is one string with the password's SCRAM verifiers for SHA-256 and SHA-512.
+    pair = new.password_hash or ""
     has_password = old is not None and bool(old.password or old.password_sha512)
     if pair and not has_password:  # the user's first password, which needs no rotation
         yield PutAccountKeepingLogins(name, check_new_hash(pair), keep_password=False, tags=new.tags)
@@ -72,7 +71,7 @@ def can_compare(state: State, user: str, pair: str) -> bool:
     The CLI of version 0.3 chooses other salts.
     """
     saltings = state.catalogue.accounts.saltings(user)
-    verifiers = parse_pair(readable_at(state.catalogue.features, pair))
+    verifiers = parse_pair(pair)
     return all(verifier.salting == saltings[mechanism] for mechanism, verifier in verifiers.items())
 
 

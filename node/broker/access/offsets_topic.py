@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_10
 from cluster.model.kafka_configs import ATTRIBUTE_PREFIX
 from cluster.model.topic_settings import settings_from
 from node.broker.access.guard import Guard, GuardedService
@@ -32,7 +31,7 @@ def offsets_topic(guard: Guard) -> Topic | None:
     """Return the coordinators' topic under the session's key for it, unless a stored topic has that key."""
     key = guard.names.qualify(OFFSETS_TOPIC)
     coordinators = guard.catalogue.topic(COORDINATOR_TOPIC)
-    if coordinators is None or guard.catalogue.features < LEVEL_10 or guard.catalogue.topic(key) is not None:
+    if coordinators is None or guard.catalogue.topic(key) is not None:
         return None
     return replace(coordinators, name=key, settings=_SETTINGS, overlay=None)
 

@@ -71,11 +71,6 @@ class SessionTopology(GuardedService):
         return self._broker.topology.node_id
 
     @property
-    def features(self) -> int:
-        """The cluster's feature level."""
-        return self._guard.catalogue.features
-
-    @property
     def is_administrator(self) -> bool:
         return self._guard.unrestricted
 

@@ -11,7 +11,6 @@ from typing import Any
 from msgspec import Struct
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import QueueSettings, settings_to_mapping
 from node.broker.admin.topics import TopicAdmin
 from node.broker.auto_delete.dead_letter_drain import DeadLetterDrain
@@ -153,9 +152,7 @@ class DeclaredQueues(BrokerService):
         try:
             head, _ = await self._peers.call(node, CHANNEL, AskOwner(owner).to_head(), timeout_ms=ASK_MS).wait()
         except PlaitError:
-            # The node may be stopping or starting, so return True, and the caller asks again. But below feature
-            # level 7 a node may not know this request at all, so there the connection counts as open.
-            return self._catalogue.features >= LEVEL_7
+            return True  # the node may be stopping or starting, and the caller asks again
         return not OwnerState.from_head(head).is_open
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
@@ -198,7 +195,7 @@ class DeclaredQueues(BrokerService):
         Before it answers, a leader must confirm that a majority is still in its Raft term. If this node has a
         replica, the request can carry that replica's term as a *witness*, which may save a round of heartbeats.
         """
-        if len(topic.groups) > 1 or self._catalogue.features < WitnessedCountsRpc.SINCE:
+        if len(topic.groups) > 1:
             return QueueCountsRpc()
         witness = witness_of(self._replicas.group(topic.groups[0]))
         return QueueCountsRpc() if witness is None else WitnessedCountsRpc(*witness)

@@ -8,7 +8,6 @@ import trio
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.commands import Command
-from cluster.model.features import LEVEL_8
 from node.broker.service import BrokerContext, BrokerService
 from node.metadata.visibility import CatalogueVisibility
 from plait.wire.errors import InUse
@@ -24,7 +23,6 @@ class DefinitionAdmin(BrokerService):
     async def copy(self) -> Catalogue:
         """Return a copy of the current catalogue, on which commands can be tried."""
         await self._metadata.read_barrier()
-        self._catalogue.check_level(LEVEL_8)
         if self._catalogue.is_restoring:
             raise InUse("the cluster is a standby, or its restore is incomplete; nothing was done")
         copy = Catalogue()

@@ -12,9 +12,7 @@ from contextlib import suppress
 import trio
 from msgspec.structs import astuple
 
-from cluster.catalogue.command_features import feature_to_propose
 from cluster.model.definition_commands import DeletePolicy, PutPolicies, PutPolicy
-from cluster.model.features import FIRST_FEATURE, LEVEL_8
 from cluster.policies.patterns import PatternSet
 from cluster.policies.policy import Policy
 from cluster.policies.table import Policies
@@ -56,15 +54,7 @@ class PolicyAdmin(BrokerService):
         changed.sort(key=lambda policy: -policy.priority)  # the highest priority is stored first
 
         await self.check_speed(vhost, new_patterns)
-        if self._catalogue.features < LEVEL_8:  # older nodes take only one policy per command
-            commands = [
-                PutPolicy(vhost, name, pattern, apply_to, priority, definition, operator)
-                for name, pattern, apply_to, priority, definition, operator in map(astuple, changed)
-            ]
-            await self._metadata.require_level(max(map(feature_to_propose, commands), default=FIRST_FEATURE))
-            for command in commands:
-                await self._change(command)
-        elif policies:  # even if `changed` is empty, this waits until the other nodes have the stored policies
+        if policies:  # even if `changed` is empty, this waits until the other nodes have the stored policies
             await self._change(_put_all(vhost, changed))
         return is_any_new
 

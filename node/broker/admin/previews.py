@@ -50,7 +50,7 @@ class Effect(Struct, frozen=True):
     changes: dict[str, tuple[Any, Any]]
     """The old and the new value of each setting."""
     messages: int | None
-    """None if a partition is unavailable, or a node is not upgraded yet."""
+    """None if a partition is unavailable."""
     removed: int | None
     """The stored messages that would go."""
     note: str

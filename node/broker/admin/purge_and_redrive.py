@@ -12,7 +12,6 @@ from contextlib import suppress
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_7, LEVEL_9
 from cluster.model.topic_settings import QueueSettings
 from node.broker.results import RedriveProgress
 from node.broker.service import BrokerService, spawned
@@ -83,10 +82,9 @@ class QueueAdmin(BrokerService):
         raise error
 
     async def forget_dedup_ids(self, name: str) -> None:
-        """Let a queue accept its remembered deduplication ids again. Does nothing below LEVEL_7."""
-        if self._catalogue.features >= LEVEL_7:
-            for group in self._available_groups(await self._queue(name)):
-                await self._rpc.call(group, IdempotentCommandRpc(queues.forget_dedup_ids())).wait()
+        """Let a queue accept its remembered deduplication ids again."""
+        for group in self._available_groups(await self._queue(name)):
+            await self._rpc.call(group, IdempotentCommandRpc(queues.forget_dedup_ids())).wait()
 
     @spawned("redrive")
     async def redrive(self, name: str, spec: RedriveSpec) -> list[RedriveProgress]:
@@ -112,7 +110,7 @@ class QueueAdmin(BrokerService):
             # Only SQS's message move tasks set `id_header`. Such a task must stop if its target is deleted, which
             # it detects by the deletion of one of the target's Raft groups.
             spec = spec._replace(target_group=target.groups[0])
-        elif spec.target and isinstance(target.settings, QueueSettings) and self._catalogue.features >= LEVEL_9:
+        elif spec.target and isinstance(target.settings, QueueSettings):
             # The queue may also hold ordinary messages, which were not dead-lettered. They keep their schedule
             # (their delay and TTL) in the target.
             spec = spec._replace(keeps_schedule=True, target_has_delay=bool(target.settings.delay_ms))

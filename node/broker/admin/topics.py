@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
 from cluster.catalogue.topics import Expected, Topic
 from cluster.model.commands import ResizeTopic
-from cluster.model.features import LEVEL_6, LEVEL_7, LEVEL_11
+from cluster.model.features import LEVEL_11
 from cluster.model.topic_settings import QueueSettings
 from cluster.placement.leaders import unknown_rack_warnings
 from node.broker.admin import resize_hold
@@ -148,7 +148,7 @@ class TopicAdmin(BrokerService):
         left_out = [number for number, partition in enumerate(stats) if partition.is_unavailable]
         unavailable = left_out if available else self._unavailable(topic)
         # A reader that starts at the end uses this time in place of the unavailable partitions' offsets.
-        time_ms = self._clock.wall_ms() if unavailable and self._catalogue.features >= LEVEL_7 else UNSET
+        time_ms = self._clock.wall_ms() if unavailable else UNSET
         warnings = self._rack_warnings(topic) or UNSET
         # A partition's *home* is the host near its clients, or 0.
         homes = [self._catalogue.home_of(group) for group in topic.groups]
@@ -377,7 +377,7 @@ class TopicAdmin(BrokerService):
 
     async def _stream_groups(self, topic: Topic) -> list[SubscriptionInfo]:
         """List a topic's Redis consumer groups. Only a topic with one partition can be a Redis stream."""
-        if topic.kind != "topic" or len(topic.groups) > 1 or self._catalogue.features < LEVEL_6:
+        if topic.kind != "topic" or len(topic.groups) > 1:
             return []
         rows = await self._rpc.call(topic.groups[0], GroupBacklogsRpc()).wait()
         return [

@@ -27,7 +27,6 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.exchanges.virtual_hosts import VirtualHost
 from cluster.model.definition_commands import CreateVirtualHost, Definition, DeleteVirtualHost, PutVirtualHost
-from cluster.model.features import LEVEL_8
 from cluster.model.names import check_namespace
 from node.broker.admin.declared_queues import DeclaredQueues
 from node.broker.overview.collector import ClusterOverview
@@ -128,12 +127,6 @@ class VhostAdmin(BrokerService):
         for attempt in range(ATTEMPTS):
             await self._metadata.read_barrier()
             vhost = self._vhosts.named(amqp_name)
-            is_classic = fields.get("default_queue_type", "classic") == "classic"
-            if self._catalogue.features < LEVEL_8 and create and is_classic:
-                # Older nodes cannot store a vhost's fields, so it is created without its description and tags.
-                if vhost is None:
-                    await self.create_namespace(amqp_name.removeprefix("/"), adopt=False).wait()
-                return vhost is None
             if vhost is not None and vhost.changed(fields) == vhost:  # nothing to change
                 return False
             must_create = vhost is None and create
@@ -160,31 +153,23 @@ class VhostAdmin(BrokerService):
         users = [user.name for user in self._catalogue.definitions.users.all() if user.namespace == namespace]
         if users:
             raise InUse(f"{refused}: it is the default namespace of {_listing(users)}")
-        # Escaped names are found only while the namespace has a record, and older nodes cannot keep the record of
-        # a deleted one. So below LEVEL_8, the queues with such names must be deleted first.
-        if self._catalogue.features < LEVEL_8:
-            escaped = [topic.name for topic in self.topics(ESCAPE + namespace)]
-            if escaped:
-                raise InUse(f"{refused}: delete {_listing(escaped)} first")
         return vhost
 
     @spawned("delete namespace")
     async def delete(self, namespace: str, force: bool = False) -> None:
         """Delete a namespace and its definitions. `force` also deletes its data and closes its connections."""
         vhost = await self.check_delete(namespace)
-        # Older nodes cannot mark a vhost as "closed" or "deleted". They can only remove its record.
-        can_mark_vhost = self._catalogue.features >= LEVEL_8
         escaped_prefix = f"{ESCAPE}{namespace}."
-        has_escaped_groups = can_mark_vhost and await self._has_groups(escaped_prefix)
+        has_escaped_groups = await self._has_groups(escaped_prefix)
         if force:
-            if can_mark_vhost:  # from here on, it gets no new connections or queues
-                await self._submit(PutVirtualHost(vhost.amqp_name, "", {"state": "closed"}))
+            # From here on, it gets no new connections or queues.
+            await self._submit(PutVirtualHost(vhost.amqp_name, "", {"state": "closed"}))
             await self._empty(vhost)
         keys = [topic.name for topic in self.topics(namespace)]
         if keys:
             raise InUse(f"namespace {namespace!r} was not deleted: delete {_listing(keys)} first")
         await self._clear_strings(namespace, force)  # a later namespace of this name must not find them
-        if can_mark_vhost and (has_escaped_groups or _adoptable(self._catalogue, escaped_prefix)):
+        if has_escaped_groups or _adoptable(self._catalogue, escaped_prefix):
             # Escaped names are found only while the namespace is known, so keep its record.
             await self._submit(PutVirtualHost(vhost.amqp_name, "", {"state": "deleted"}))
         else:

@@ -19,7 +19,6 @@ from cluster.auth.fetch_limit import FetchLimit
 from cluster.auth.issuer_changes import check_keeps_mappings, check_no_fallthrough, reach_warnings, successors
 from cluster.auth.issuers import Issuer, Key, issuer_from
 from cluster.model.account_commands import DeleteIssuer, PutIssuer, SetIssuerKeys
-from cluster.model.features import LEVEL_9
 from node.broker.auth.discovery import download_key_set
 from node.broker.service import BrokerContext, BrokerService, spawned
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError
@@ -76,7 +75,7 @@ class IssuerService(BrokerService):
         """
         if old is not None and old.user_claim == new.user_claim:
             return old.expand_claim
-        return can_expand(new.user_claim) and self._catalogue.features >= LEVEL_9
+        return can_expand(new.user_claim)
 
     async def with_keys(self, fields: dict[str, Any], key_set: bytes) -> dict[str, Any]:
         """Return an issuer's fields with its keys, from `key_set` or else from the provider.

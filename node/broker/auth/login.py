@@ -21,11 +21,10 @@ from msgspec.structs import replace
 
 from cluster.auth.access_keys import AccessKey
 from cluster.auth.accounts import Accounts
-from cluster.auth.passwords import is_imported, readable_at
+from cluster.auth.passwords import is_imported
 from cluster.auth.principal import GUEST, Principal, is_remote_guest
 from cluster.auth.throttle import LoginThrottle
 from cluster.model.account_commands import EnableAuthentication
-from cluster.model.features import LEVEL_6, LEVEL_8
 from node.broker.audit import AuditLog
 from node.broker.auth.credentials import (
     UsedPassword,
@@ -100,10 +99,6 @@ class Authenticator(BrokerService):
         """Whether clients must log in: authentication is on, or this node is about to turn it on."""
         return self._is_enabled_here or self.accounts.enabled
 
-    @property
-    def has_epochs(self) -> bool:
-        return self._catalogue.features >= LEVEL_8
-
     def new_login(self, source: str, on_revoked: Callable[[str], None], protocol: str = "") -> Login:
         """`source` is the client's IP address. `on_revoked` gets a reason and must close the connection."""
         return Login(self, Principal(source=source, protocol=protocol), on_revoked)
@@ -114,10 +109,7 @@ class Authenticator(BrokerService):
         if self.accounts.enabled and not command.reset:
             _logger.info("authentication is already on; the admin password file is not used")
         elif not await self._submit(command):
-            _logger.warning(
-                "refusing all clients until authentication is on",
-                needs=f"a majority of the nodes, and feature level {LEVEL_6} on all of them",
-            )
+            _logger.warning("refusing all clients until authentication is on", needs="a majority of the nodes")
             self._tasks.spawn("enable authentication", self._retry, command)
 
     def on_users_changed(self) -> None:
@@ -148,10 +140,8 @@ class Authenticator(BrokerService):
             await self._clock.sleep_ms(ENABLE_RETRY_MS)
 
     async def _submit(self, command: EnableAuthentication) -> bool:
-        # Store the hash in a form that the oldest node can read.
-        readable = readable_at(self._catalogue.features_supported, command.password_hash)
         try:
-            await self._metadata.submit(replace(command, password_hash=readable))
+            await self._metadata.submit(command)
         except PlaitError as error:
             if not error.retriable and error.reason != FEATURE_LEVEL:  # this waits for the upgrade to end
                 raise
@@ -200,7 +190,7 @@ class Authenticator(BrokerService):
     def check_enabled(self) -> None:
         if not self.accounts.enabled:
             raise Unavailable(
-                "this node refuses clients until authentication is on, for which all nodes must be upgraded"
+                "this node refuses clients until authentication is on, which needs a majority of the nodes"
             )
 
     async def verify(self, who: Principal, password: str, **details: str) -> tuple[str, ...]:
@@ -465,11 +455,11 @@ class Login:
         credential = self._credential
         if not user:
             return "authentication was turned on" if self.required else ""
-        # A new password normally ends a login by changing the user's epoch. A cluster with older nodes has no
-        # epochs, so there the password's hash is checked instead.
-        ends_with_hash = self.ends_with_password or not self._auth.has_epochs
+        # A new password normally ends a login by changing the user's epoch, but some changes keep the epoch.
         is_hash_replaced = (
-            ends_with_hash and isinstance(credential, UsedPassword) and not self._is_valid(user, credential)
+            self.ends_with_password
+            and isinstance(credential, UsedPassword)
+            and not self._is_valid(user, credential)
         )
         if is_hash_replaced or not accounts.exists(user) or accounts.epochs.get(user) != self._epoch:
             return f"user {user!r} was deleted or has a new password, or an administrator disconnected it"

@@ -13,10 +13,10 @@ from typing import Any
 
 from msgspec import Struct, structs
 
-from cluster.auth.acls import DENY, fits_level_7, rules_from_acls
+from cluster.auth.acls import DENY, rules_from_acls
 from cluster.auth.patterns import join_rules, split_rules
 from cluster.auth.users import EVERYONE
-from cluster.model.account_commands import ChangeAcls, ChangePermissions, ChangeRights, SetDefaultNamespace
+from cluster.model.account_commands import ChangeAcls, ChangeRights, SetDefaultNamespace
 from cluster.model.definition_commands import (
     ClearPermissions,
     SetPermissions,
@@ -144,12 +144,7 @@ class PermissionAdmin(BrokerService):
     async def change_acl(self, user: str, namespace: str, acl: str, remove: bool) -> None:
         """Add or remove an ACL of EVERYONE or of a user, who is created if needed."""
         vhost = self._vhosts.find(namespace).name
-        rule = join_rules([acl])
-        command: ChangeAcls | ChangeRights = ChangeAcls(vhost, user, remove, rule)
-        # Where possible, use ChangeRights, which nodes of feature level 7 know too. It cannot create a user.
-        if fits_level_7([acl]) and self._catalogue.accounts.exists(user):
-            command = ChangeRights(vhost, user, remove, {"acls": rule})
-        await self._metadata.submit_nowait(command).wait()
+        await self._metadata.submit_nowait(ChangeAcls(vhost, user, remove, join_rules([acl]))).wait()
 
     @spawned("set default namespace")
     async def set_default_namespace(self, user: str, namespace: str) -> None:
@@ -166,13 +161,7 @@ class PermissionAdmin(BrokerService):
 
     async def _change(self, user: str, grant: Grant, remove: bool) -> list[Grant]:
         vhost = self._vhosts.find(grant.namespace).name
-        patterns = grant.patterns()
-        command: ChangeRights | ChangePermissions = ChangeRights(vhost, user, remove, patterns)
-        basic_rights = ("configure", "write", "read")
-        if set(patterns).issubset(basic_rights):  # use the command that nodes below feature level 7 know
-            configure, write, read = (patterns.get(right, "") for right in basic_rights)
-            command = ChangePermissions(vhost, user, remove, configure, write, read)
-        await self._metadata.submit_nowait(command).wait()
+        await self._metadata.submit_nowait(ChangeRights(vhost, user, remove, grant.patterns())).wait()
         return self.grants_of(user)
 
 

@@ -15,7 +15,6 @@ import structlog
 
 from cluster.auth.passwords import completed_hash
 from cluster.model.account_commands import UpgradePassword
-from cluster.model.features import LEVEL_8
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.errors import PlaitError
 
@@ -64,9 +63,6 @@ class PlainPasswords(BrokerService):
         if completed == stored or user in self._upgrading:
             return
         if stored != self._accounts.password_hash(user):  # an old password, in its grace period
-            return
-        is_plain_ascii = password.isascii() and password.isprintable()
-        if self._catalogue.features < LEVEL_8 and not is_plain_ascii:  # older nodes could not read its hash
             return
         self._upgrading.add(user)
         command = UpgradePassword(user, stored, completed, self._clock.wall_ms())

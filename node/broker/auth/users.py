@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from functools import partial
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from cluster.auth.access_keys import check_key
 from cluster.auth.accounts import ADMINISTRATOR
@@ -22,7 +21,6 @@ from cluster.auth.passwords import (
     is_imported,
     is_scram,
     parse_hash,
-    readable_at,
 )
 from cluster.model.account_commands import (
     AccountCommand,
@@ -38,7 +36,6 @@ from cluster.model.account_commands import (
     RotatePassword,
     SetCredential,
 )
-from cluster.model.features import LEVEL_8
 from cluster.model.field_tables import check_short_text
 from node.broker.service import BrokerService, spawned
 from plait.wire.errors import NameInvalid, NotFound
@@ -105,8 +102,7 @@ class UserAdmin(BrokerService):
             else:
                 check_new_hash(password_hash)
         keeps_password = password_hash is None
-        may_keep_logins = keeps_logins and self._catalogue.features >= LEVEL_8  # older nodes lack that command
-        command_type = PutAccountKeepingLogins if may_keep_logins else PutAccount
+        command_type = PutAccountKeepingLogins if keeps_logins else PutAccount
         await self._submit(
             command_type(name, password_hash or "", keeps_password, list(tags), self._clock.wall_ms())
         )
@@ -222,8 +218,7 @@ class UserAdmin(BrokerService):
             kept = current_saltings[SHA_512]
             return join_pair(stored_hash, hash_spellings(spellings(password), kept.salt, kept.iterations, SHA_512))
 
-        # Leave out the parts of the pair that the oldest node cannot read.
-        return readable_at(self._catalogue.features, await self._tasks.offload("auth", work))
+        return await self._tasks.offload("auth", work)
 
     def _checked_new_pair(self, name: str, pair: str) -> str:
         accounts = self._catalogue.accounts
@@ -235,10 +230,6 @@ class UserAdmin(BrokerService):
         await self._tasks.offload("auth", partial(check_new_name, name))
 
     async def _submit(self, command: AccountCommand) -> None:
-        """Commit a command, with any password hash in a form that the oldest node can read."""
-        given = getattr(command, "password_hash", "")
-        if given:
-            command = replace(command, password_hash=readable_at(self._catalogue.features, given))
         await self._metadata.submit(command)
 
 

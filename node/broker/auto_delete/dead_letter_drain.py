@@ -16,7 +16,6 @@ from typing import Any, Literal
 
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
-from cluster.model.features import LEVEL_8
 from cluster.model.subscription_commands import ExpireSubscription
 from cluster.model.topic_settings import has_dead_letter_target
 from node.broker.service import BrokerService
@@ -58,12 +57,9 @@ class DeadLetterProbe:
         return topic is not None and await self._pending(topic, QUEUE_SUBSCRIPTION)
 
     async def pending_after_shutdown(self, topic_id: int) -> bool:
-        """Shut down a queue that has a dead-letter target, and check it once more. Raises PlaitError.
-
-        That needs feature level 8. An older cluster relies on the first check alone.
-        """
+        """Shut down a queue that has a dead-letter target, and check it once more. Raises PlaitError."""
         topic = self._catalogue.topic_by_id(topic_id)
-        if topic is None or not has_dead_letter_target(topic.settings) or self._catalogue.features < LEVEL_8:
+        if topic is None or not has_dead_letter_target(topic.settings):
             return False
         await shut_down_queue(topic, lambda group, command: self._rpc.call(group, IdempotentCommandRpc(command)))
         return await self.pending_in_queue(topic_id)

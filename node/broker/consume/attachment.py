@@ -14,7 +14,6 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import LEASE_MS_MAX, QueueSettings
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.record_state import Blame, Loss
@@ -159,11 +158,9 @@ class Attachment:
         """
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
-        # Nodes below LEVEL_6 know neither "release" nor the error text of "reject".
-        if action == "release" and (self._attachments.catalogue.features < LEVEL_6 or self._has_uncounted_claims):
+        if action == "release" and self._has_uncounted_claims:
             action = "return"
         try:
-            text = text if self._attachments.catalogue.features >= LEVEL_6 else ""
             command = settle_command(self._subscription, action, span_ms, items, text)
         except PlaitError as error:
             return rejected(error)
@@ -294,9 +291,8 @@ class Attachment:
     def throttle(self, throttled: bool) -> None:
         """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
         self._throttled = throttled
-        if self._attachments.catalogue.features >= LEVEL_6:
-            for proxy in self._proxies:
-                proxy.throttle(throttled or self.is_over_quota)
+        for proxy in self._proxies:
+            proxy.throttle(throttled or self.is_over_quota)
 
     def set_over_quota(self, is_over_quota: bool) -> None:
         """Like `throttle`, for a consume quota. New leases stop while the consumer is throttled or over quota."""

@@ -9,7 +9,6 @@ from msgspec import Struct
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.consume.attachment import Attachment, Attachments
@@ -68,8 +67,6 @@ class ConsumerService(BrokerService):
         `receiver` gets the leased records, across leader changes. Its `on_closed` is called if the broker ends the
         consumer because its source was deleted or stayed unavailable.
         """
-        if options.hold and self._catalogue.features < LEVEL_6:  # an older leader has no leases without a deadline
-            return self._retry_at_level(LEVEL_6, lambda: self.attach(name, subscription, options, receiver))
         return self._resolver.retry_if_stale(lambda: self._attach(name, subscription, options, receiver))
 
     def _attach(

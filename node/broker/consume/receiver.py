@@ -27,7 +27,6 @@ import trio
 from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import QueueSettings
 from node.broker.consume.attachment import settle_command
 from node.broker.consume.consumers import ConsumerOptions, ConsumerService
@@ -114,7 +113,7 @@ class Receiver(BrokerService):
         if options.hold:
             # These leases have no deadline, and end when this node stops.
             return node_owner(self._metadata.node_id, self._metadata.incarnation, options.request_id)
-        if options.request_id.startswith(COUNTED_REQUEST) and self._catalogue.features >= LEVEL_7:
+        if options.request_id.startswith(COUNTED_REQUEST):
             # The prefix marks a request from SQS, for which every lease timeout counts toward `max_deliveries`.
             return sqs_owner(options.request_id.removeprefix(COUNTED_REQUEST))
         if options.partition is not None and is_share_owner(options.request_id):
@@ -156,8 +155,6 @@ class Receiver(BrokerService):
     ) -> Promise[Settled]:
         name, subscription, source, partition = target
         try:
-            if action == "hide" and self._catalogue.features < LEVEL_7:  # older nodes do not know "hide"
-                action = "extend" if span_ms else "return"
             command = settle_command(subscription, action, span_ms, items, text)
         except PlaitError as error:
             return rejected(error)

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import Struct
 
 from cluster.exchanges.binding import Binding
-from cluster.exchanges.table import Exchange, limit_scale
+from cluster.exchanges.table import LEVEL_7_SCALE, Exchange
 from cluster.model.definition_commands import (
     Bind,
     ConfigureFanout,
@@ -21,7 +21,6 @@ from cluster.model.definition_commands import (
     DeleteExchange,
     Unbind,
 )
-from cluster.model.features import LEVEL_9
 from cluster.model.field_tables import check_short_text, encode_arguments
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.service import BrokerContext, BrokerService, spawned
@@ -146,8 +145,7 @@ class ExchangeAdmin(BrokerService):
 
         def command(vhost: str) -> ConfigureFanout | None:
             stored = self._definitions.exchanges.attributes
-            scale = limit_scale(self._catalogue.features)
-            stored.merged((vhost, name, queue), attributes, scale)  # raises if too large
+            stored.merged((vhost, name, queue), attributes, LEVEL_7_SCALE)  # raises if too large
             if queue:
                 # No connection has the id "", so this refuses every exclusive queue.
                 self._check_owner(BindingInfo(source=name, destination=queue), client="")
@@ -240,8 +238,6 @@ class ExchangeAdmin(BrokerService):
             await self._visibility.wait_if_recent(name)
             return
         await self._metadata.submit_nowait(command).wait()
-        if self._catalogue.features < LEVEL_9:  # from that level on, the submit itself waits for the other nodes
-            await self._visibility.wait()
 
     async def _remove(
         self, namespace: str, command_for: Callable[[str], DeleteExchange | Unbind], queue: str = ""

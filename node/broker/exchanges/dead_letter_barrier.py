@@ -41,7 +41,7 @@ class DeadLetterBarrier(BrokerService):
         `name` is the queue's name within its namespace.
         """
         queue = self._catalogue.topic(key)
-        if queue is None or self._catalogue.features < PendingDeadLettersRpc.SINCE:
+        if queue is None:
             return None
         if self._version != self._catalogue.version:
             self._version = self._catalogue.version

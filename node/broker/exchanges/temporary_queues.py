@@ -20,7 +20,6 @@ from typing import Any
 from msgspec import Struct, msgpack
 
 from cluster.catalogue.topics import TOPICS_MAX
-from cluster.model.features import LEVEL_8, LEVEL_9
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.broker.service import BrokerContext, BrokerService
 from node.partition.consuming.orphaned_leases import SILENT_MS
@@ -115,8 +114,6 @@ class TemporaryQueues(BrokerService):
 
     def name(self, token: str) -> str:
         """Return a new queue's name for a token of 22 characters."""
-        if self._catalogue.features < LEVEL_8:  # an older node could not reach a temporary queue
-            return f"amq.gen-{token}"
         return f"amq.gen-{token}-{self._metadata.node_id}"
 
     def defer(self, key: str, create: Callable[[], Awaitable[None]]) -> bool:
@@ -163,7 +160,7 @@ class TemporaryQueues(BrokerService):
         """Tell the peers which names are newly settled. A peer that misses this asks for each name instead."""
         keys = self._unannounced
         self._unannounced = []
-        if keys and self._catalogue.features >= LEVEL_9:
+        if keys:
             payload = msgpack.encode(keys)
             for node in self._peers.nodes_up():
                 if node != self._metadata.node_id:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import trio
 from msgspec.structs import replace
 
-from cluster.model.features import LEVEL_9
 from node.broker.service import BrokerContext, BrokerService
 from node.coordinator.kafka.group_offsets import NO_EPOCH, GroupOffset
 from node.rpc.partition import WasRestoredRpc
@@ -33,7 +32,7 @@ class CommittedEpochs(BrokerService):
     async def hide_restored(self, offsets: list[GroupOffset]) -> list[GroupOffset]:
         topic_ids = {offset.topic_id for offset in offsets if offset.leader_epoch != NO_EPOCH}
         unknown = sorted(topic_id for topic_id in topic_ids if topic_id not in self._was_restored)
-        if unknown and self._catalogue.features >= LEVEL_9:
+        if unknown:
             await self._ask(unknown)
         return [self._shown(offset) for offset in offsets]
 

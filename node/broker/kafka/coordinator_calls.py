@@ -10,7 +10,6 @@ from typing import TypeVar
 import trio
 from msgspec.structs import replace
 
-from cluster.model.features import LEVEL_10
 from node.broker.service import BrokerService
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.tickets import NO_TICKET, Tickets, no_ticket_error
@@ -55,7 +54,7 @@ class CoordinatorCalls(BrokerService):
         group = self._group(request.name)
         key = group, request.subject
         ticket = tickets.get(key)
-        if ticket is not None and self._catalogue.features >= LEVEL_10:
+        if ticket is not None:
             tickets.drop(key)  # until the outcome is known
             try:
                 result = await self._rpc.call(group, replace(request, ticket=ticket)).wait()
@@ -70,9 +69,8 @@ class CoordinatorCalls(BrokerService):
         raise no_ticket_error()
 
     async def _ask_leader(self, name: str, request: Rpc[T]) -> T:
-        if self._catalogue.features >= LEVEL_10:
-            with trio.move_on_after(FIND_S):
-                return await self._rpc.call(self._group(name), request).wait()
+        with trio.move_on_after(FIND_S):
+            return await self._rpc.call(self._group(name), request).wait()
         raise _not_coordinator(name)
 
     def _group(self, name: str) -> int:

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from cluster.catalogue.group_configs import CONFIGS, SUBSCRIPTION_SETTINGS, GroupConfig
 from cluster.catalogue.topics import Topic
 from cluster.model.definition_commands import ChangeGroupConfigs
-from cluster.model.features import LEVEL_7
 from cluster.model.names import check_subscription_name
 from node.broker.consume.consumer_groups import MEMBER_CHARACTERS_MAX, MEMBER_CLIENT_CHARACTERS_MAX
 from node.broker.consume.subscriptions import TopicSubscriptions
@@ -164,8 +163,6 @@ class ShareGroups(BrokerService):
     @spawned("share groups")
     async def coordinated_here(self) -> list[ShareGroup]:
         """List the share groups whose coordinators this node leads."""
-        if self._catalogue.features < LEVEL_7:
-            return []
         await self._metadata.read_barrier()
         led = []  # the Raft groups of the coordinators that this node leads
         for raft_group in coordinator_groups(self._catalogue):

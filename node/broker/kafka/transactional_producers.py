@@ -21,7 +21,6 @@ from typing import Any
 
 from msgspec import Struct
 
-from cluster.model.features import LEVEL_6, LEVEL_8, LEVEL_9, LEVEL_10
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.serials import epoch_of
 from cluster.transactions.table import EPOCH_MAX, STATES, ProducerEpoch, Transaction
@@ -127,7 +126,6 @@ class TransactionalProducers(BrokerService):
         """
         check_transaction_name(name)
         self._transactions.check_timeout(timeout_ms, lowest_ms=1)
-        await self._metadata.require_level(LEVEL_6)  # before a producer id is allocated
         producer_id = await self._transactions.new_producer_id(user)
         return await self._calls.call(InitProducerRpc(producer_id, timeout_ms, held, user, name=name), tickets)
 
@@ -136,9 +134,8 @@ class TransactionalProducers(BrokerService):
     ) -> None:
         """Let the producer publish to (name, partition) pairs, beginning a transaction if none is ongoing."""
         groups = [self._resolver.raft_group(name, number, kind="") for name, number in partitions]
-        serial, until_ms = await self._extend(key, groups, tickets, is_for_offsets=False)
-        if self._catalogue.features < LEVEL_9:  # otherwise each partition asks when it gets a batch
-            await self._open_partitions(key, groups, serial, until_ms)
+        # Each partition opens the transaction when it gets a batch.
+        await self._extend(key, groups, tickets, is_for_offsets=False)
 
     async def add_group(self, key: TransactionKey, group: str, tickets: Tickets) -> None:
         """Let the producer commit a group's offsets, beginning a transaction if none is ongoing."""
@@ -197,10 +194,7 @@ class TransactionalProducers(BrokerService):
 
         async def add() -> _ResendIfRefused:
             groups, _ = self._joining.pop((key, owner))
-            registered = await self._join(key, groups, owner, is_for_offsets=False)
-            if registered is None:
-                return _REFUSAL_IS_FINAL
-            serial, until_ms = registered
+            serial, until_ms = await self._join(key, groups, owner, is_for_offsets=False)
             return await self._open_partitions(key, groups, serial, until_ms)
 
         if (key, owner) not in self._joining:
@@ -214,8 +208,6 @@ class TransactionalProducers(BrokerService):
 
         Otherwise this does nothing, and the partition refuses the write.
         """
-        if not await self._has_level(LEVEL_9):  # below that, `add_partitions` opens the transaction
-            return _REFUSAL_IS_FINAL
         partition = self._replicas.partition_of(group)
         newest = _UNKNOWN_SERIAL
         if partition is not None and partition.failure is None:
@@ -245,7 +237,7 @@ class TransactionalProducers(BrokerService):
     def _allow_opening(self, group: int, producer_id: int, serial: int, until_ms: int) -> bool:
         """Try to let a partition that this node leads open the transaction with its first batch, saving a sync."""
         partition = self._replicas.partition_of(group)
-        if partition is None or partition.failure is not None or self._catalogue.features < LEVEL_9:
+        if partition is None or partition.failure is not None:
             return False
         if partition.publishes.openings is None:
             partition.publishes.openings = Openings(partition.state)
@@ -258,8 +250,6 @@ class TransactionalProducers(BrokerService):
         Each transaction begins at 0. So a partition that does not know the producer lacks the earlier batches,
         for example because the topic was created again.
         """
-        if self._catalogue.features < LEVEL_8:
-            return
         group = self._resolver.raft_group(name, number, kind="")
         partition = self._replicas.partition_of(group)
         if partition is not None and partition.state.producers.get(header.producer_id) is not None:
@@ -288,18 +278,14 @@ class TransactionalProducers(BrokerService):
         registered = local.transactions.registrations.find(key.producer_id, key.epoch) if local else None
         if registered is None:
             registered = await self._join(key, [group], owner, is_for_offsets=True)
-        if registered is not None:
-            # Usually the opening and the offsets share a round, and reach the log in this order.
-            self._rpc.call(group, OpenOffsetsRpc(key.producer_id, *registered))
-            with suppress(TransactionAborted, ProducerFenced):
-                return await self.commit(key, committer, offsets, tickets)
-            await self._join_and_open(key, group, owner)  # raises if the transaction cannot be opened
-        return await self.commit(key, committer, offsets, tickets)
-
-    async def _join_and_open(self, key: TransactionKey, group: int, owner: str | None) -> None:
+        # Usually the opening and the offsets share a round, and reach the log in this order.
+        self._rpc.call(group, OpenOffsetsRpc(key.producer_id, *registered))
+        with suppress(TransactionAborted, ProducerFenced):
+            return await self.commit(key, committer, offsets, tickets)
+        # These raise if the transaction cannot be opened.
         registered = await self._join(key, [group], owner, is_for_offsets=True)
-        assert registered is not None, "the cluster has supported protocol 2 before"
         await self._open(key, [group], partial(OpenOffsetsRpc, key.producer_id), *registered)
+        return await self.commit(key, committer, offsets, tickets)
 
     async def commit(
         self, key: TransactionKey, committer: Committer, offsets: list[GroupOffset], tickets: Tickets
@@ -316,13 +302,8 @@ class TransactionalProducers(BrokerService):
         """Commit or abort. A retry succeeds, and the opposite of an earlier decision raises TransactionAborted."""
         await self._calls.call(CompleteTransactionRpc(key.producer, committed, name=key.name), tickets)
 
-    async def end_epoch(
-        self, key: TransactionKey, committed: bool, user: str, tickets: Tickets
-    ) -> ProducerEpoch | None:
-        """Like `end`, in protocol 2. Return the next transaction's id and epoch, or None if they are unchanged."""
-        if not await self._has_level(LEVEL_8):
-            await self.end(key, committed, tickets)
-            return None
+    async def end_epoch(self, key: TransactionKey, committed: bool, user: str, tickets: Tickets) -> ProducerEpoch:
+        """Like `end`, in protocol 2. Return the next transaction's id and epoch."""
         is_exhausted = key.epoch == EPOCH_MAX
         if is_exhausted:  # the producer keeps its id until its epochs run out
             next_id = await self._transactions.new_producer_id(user)
@@ -382,28 +363,14 @@ class TransactionalProducers(BrokerService):
 
     async def _join(
         self, key: TransactionKey, groups: list[int], owner: str | None, is_for_offsets: bool
-    ) -> tuple[int, int] | None:
-        """Register participants in protocol 2. Returns None if some node does not support that protocol yet."""
-        if not await self._has_level(LEVEL_8):
-            return None
+    ) -> tuple[int, int]:
+        """Register participants in protocol 2, and return the transaction's serial and deadline."""
         coordinator = coordinator_of(self._catalogue, key.name)
         request = ExtendTransactionRpc(key.name, key.producer_id, key.epoch, groups, owner)
-        if self._catalogue.features < LEVEL_10:
-            return await self._rpc.call(coordinator, request).wait()
         joined = await self._rpc.call(coordinator, JoinWithUsualGroupsRpc(request, is_for_offsets)).wait()
         for group in joined.usual_groups:  # if this fails, the offset commit adds the group again
             self._rpc.call(group, NoteRegistrationRpc(key.producer_id, joined.serial, joined.until_ms))
         return joined.serial, joined.until_ms
-
-    async def _has_level(self, level: int) -> bool:
-        """Return whether all nodes support a feature level.
-
-        Before it says no, this updates the local metadata: the client may have learned of the level from another
-        node.
-        """
-        if self._catalogue.features < level:
-            await self._metadata.read_barrier()
-        return self._catalogue.features >= level
 
     async def _open(
         self, key: TransactionKey, groups: list[int], begin: _Begin, serial: int, until_ms: int

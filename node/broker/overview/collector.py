@@ -19,16 +19,13 @@ import trio
 from msgspec import Struct, msgpack
 
 from cluster.catalogue.machine import COORDINATOR_TOPIC
-from cluster.model.features import LEVEL_7, LEVEL_8, LEVEL_10, LEVEL_11
+from cluster.model.features import LEVEL_11
 from node.broker.audit import AuditEntry, AuditLog
 from node.broker.exchanges.traffic import ExchangeCounts, ExchangeKey, ExchangeTraffic, add_counts
 from node.broker.overview.ack_totals import AckTotals
 from node.broker.overview.dead_letter_queues import DeadLetterQueues
 from node.broker.overview.declarations import ClientDeclarations, Declared
 from node.broker.overview.leader_reports import (
-    LEVEL_6_FIELDS,
-    LEVEL_6_GROUP_FIELDS,
-    LEVEL_7_FIELDS,
     LEVEL_10_FIELDS,
     GroupReport,
     LeaderReports,
@@ -57,7 +54,7 @@ T = TypeVar("T")
 Offsets = dict[int, set[int]]
 """Maps a partition's Raft group to the offsets that consumer groups have committed in it."""
 CHANNEL = "overview"
-"""Peer channel. A node of an older version refuses it, and is listed as missing."""
+"""Peer channel."""
 PEER_TIMEOUT_MS = 2_000
 CACHE_MS = 1_000
 CACHE_NS_PER_PARTITION = 600_000
@@ -176,9 +173,7 @@ class ClusterOverview(BrokerService):
 
     @spawned("exchange counts")
     async def exchange_counts(self) -> dict[ExchangeKey, ExchangeCounts] | None:
-        """Sum the counts of all nodes. Return None if a node does not report, or may be too old to count."""
-        if self._catalogue.features < LEVEL_10:
-            return None
+        """Sum the counts of all nodes. Return None if a node does not report."""
         by_node = await self._ask(self._peers.nodes_up(), "exchanges", None, list[ExchangeCounts])
         if self._catalogue.hosts_by_node().keys() - by_node.keys():
             return None
@@ -471,15 +466,8 @@ class ClusterOverview(BrokerService):
         """Answer a peer. While older nodes are in the cluster, reports are cut to the fields that those know."""
         query = AskOverview.from_head(head).query
         result = await self._handle(query, msgpack.decode(payload))
-        if query == "partitions" and self._catalogue.features < LEVEL_8:
-            field_count = LEVEL_6_FIELDS if self._catalogue.features < LEVEL_7 else LEVEL_7_FIELDS
-            result = {group: report[:field_count] for group, report in result.items()}
-        elif query == "partitions" and self._catalogue.features < LEVEL_11:
+        if query == "partitions" and self._catalogue.features < LEVEL_11:
             result = {group: report[:LEVEL_10_FIELDS] for group, report in result.items()}
-        if query == "groups" and self._catalogue.features < LEVEL_7:
-            result = {
-                group: [report[:LEVEL_6_GROUP_FIELDS] for report in reports] for group, reports in result.items()
-            }
         return [], [msgpack.encode(result)]
 
 

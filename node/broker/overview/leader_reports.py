@@ -64,12 +64,8 @@ class PartitionReport(NamedTuple):
     """The lag from each requested offset. From feature level 11 on, this replaces `ages_ms`."""
 
 
-# How many fields the nodes of older releases know. They refuse a report with more. The index of the first field
-# that a feature level lacks is the number of fields before it.
-LEVEL_6_GROUP_FIELDS = GroupReport._fields.index("committed_ms")
 LEVEL_10_FIELDS = PartitionReport._fields.index("unread")
-LEVEL_7_FIELDS = PartitionReport._fields.index("archived_bytes")
-LEVEL_6_FIELDS = PartitionReport._fields.index("limits")
+"""How many fields a node of 0.5.0 knows. It refuses a report with more."""
 
 
 class LeaderReports:

@@ -134,10 +134,7 @@ class ConsumerInfo(Struct, frozen=True):
 
 
 class ConnectionInfo(Struct, frozen=True):
-    """A client connection. `id` is unique for its node and protocol.
-
-    A node before version 0.5.0 does not report `tls`, `state` and `bytes_sent`.
-    """
+    """A client connection. `id` is unique for its node and protocol."""
 
     node: int
     id: int

@@ -200,7 +200,7 @@ def _subscription(
 ) -> Subscription:
     """Combine one subscription's `deliveries` and `acked` totals, which are by partition.
 
-    Redis groups and older nodes have no such totals, so all records that have left the backlog count instead.
+    Redis groups have no such totals, so all records that have left the backlog count instead.
     """
     present = [report for report in deliveries if report is not None]
     consumers = max([report.consumers for report in present], default=0)  # a consumer attaches to every partition

@@ -25,7 +25,7 @@ from replication.runtime.peer_messages import Message, acknowledged
 from replication.runtime.promise import Promise, all_of, spawn
 
 CHANNEL = "pubsub-interest"
-"""Peer channel. Needs feature level 9."""
+"""Peer channel."""
 BITS = 16_384
 TIMEOUT_MS = 10_000
 RETRY_MS = 100

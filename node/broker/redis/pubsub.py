@@ -18,7 +18,6 @@ from typing import Any
 
 from msgspec import msgpack
 
-from cluster.model.features import LEVEL_6, LEVEL_9
 from node.broker.redis.glob import compile_glob
 from node.broker.redis.interest import Interest, bit_of
 from node.broker.service import BrokerContext, BrokerService
@@ -28,7 +27,7 @@ from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "pubsub"
-"""The name under which nodes send each other these requests; not a pub/sub channel. Needs feature level 6."""
+"""The name under which nodes send each other these requests; not a pub/sub channel."""
 PEER_TIMEOUT_MS = 2_000
 ORDERED_BYTES_MAX = 4_096
 """Messages up to this size reach other nodes in one chunk, and so in order."""
@@ -145,8 +144,6 @@ class PubSub(BrokerService):
         A later message can overtake one above ORDERED_BYTES_MAX, unless the caller waits for the result first.
         """
         check_name(channel)
-        if self._catalogue.features < LEVEL_6:
-            return self._retry_at_level(LEVEL_6, partial(self.publish, namespace, kind, channel, message))
         # A node may want the message for this channel, or for a pattern. All patterns of a namespace share one
         # bit, which is `bit_of(namespace, None)`.
         nodes = self.interest.peers_for(bit_of(namespace, channel), bit_of(namespace, None))
@@ -166,8 +163,6 @@ class PubSub(BrokerService):
         self, namespace: str, kind: SubscriptionKind, names: Sequence[bytes] | None
     ) -> Promise[Counter[bytes]]:
         """Count the subscribers of `names`, or of all names, on all nodes. Names without any are left out."""
-        if self._catalogue.features < LEVEL_6:
-            return self._retry_at_level(LEVEL_6, partial(self.count, namespace, kind, names))
         calls = self._call_peers(
             self._peers.nodes_up(), CountSubscribers(namespace, int(kind)), msgpack.encode(names)
         )
@@ -194,7 +189,7 @@ class PubSub(BrokerService):
         match parse(head, PublishToChannel, CountSubscribers):
             case PublishToChannel(namespace, SubscriptionKind.CHANNEL | SubscriptionKind.SHARD as kind, channel):
                 is_wanted = self.interest.has_any(bit_of(namespace, channel), bit_of(namespace, None))
-                if not is_wanted and self._catalogue.features >= LEVEL_9:  # older nodes use no bitmaps
+                if not is_wanted:
                     return resolved(Deliveries(count=0).to_response(self.interest.bitmap_for(node)))
                 count = self._deliver(namespace, SubscriptionKind(kind), channel, bytes(payload))
                 return resolved(Deliveries(count).to_response())

@@ -1,6 +1,6 @@
 """Kafka clients' offset commands, which span topics. They come from classic and KIP-848 groups alike.
 
-A command is the byte GROUP_OFFSETS_COMMAND followed by a MessagePack array. It needs feature level 6.
+A command is the byte GROUP_OFFSETS_COMMAND followed by a MessagePack array.
 
 Rule: offsets expire only while their group has no members. DeleteGroupOffsets skips the topics that members read.
 """
@@ -63,7 +63,10 @@ class CommitGroupOffsets(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """One encoded CommitOffsets for each topic."""
     log_time_ms: int
     supersedes: bool = False
-    """Whether the offsets replace those that open transactions have staged. Needs feature level 7."""
+    """Whether the offsets replace those that open transactions have staged.
+
+    Replay only: it is False in logs from below feature level 7.
+    """
 
 
 class DeleteGroupOffsets(msgspec.Struct, frozen=True, array_like=True, tag=2):

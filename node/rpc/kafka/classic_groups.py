@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from cluster.consumer_groups.kafka.classic_commands import Assignment, DeleteGroup, Leave, MemberProfile
-from cluster.model.features import LEVEL_9
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.classic_coordinator import Caller, Joined, Synced
 from node.coordinator.kafka.group_reports import GroupReport, report_groups
@@ -85,8 +84,8 @@ class DeleteGroupRpc(CoordinatorRpc[None]):
     group: str
 
     def execute(self, coordinator: Coordinator) -> Promise[None]:
-        # `unstages` also deletes the group's offsets in open transactions, which needs feature level 9.
-        return coordinator.classic.submit(DeleteGroup(self.group, unstages=coordinator.features() >= LEVEL_9))
+        # `unstages` also deletes the group's offsets in open transactions.
+        return coordinator.classic.submit(DeleteGroup(self.group, unstages=True))
 
 
 @rpc(161, since=6, read_only=True)

@@ -18,7 +18,6 @@ from cluster.consumer_groups.kafka.consumer_protocol import (
     status_if_unchanged,
 )
 from cluster.consumer_groups.membership import Group, KafkaProfile
-from cluster.model.features import LEVEL_7
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.group_offsets import (
     CommitGroupOffsets,
@@ -59,7 +58,7 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
             commits,
             now_ms,
             # It replaces the offsets that open transactions sent earlier.
-            supersedes=coordinator.features() >= LEVEL_7,
+            supersedes=True,
         )
         committed = coordinator.replica.submit(encode_group_offsets(command))
         # As in Kafka, an accepted commit counts as a heartbeat of a classic group's member.

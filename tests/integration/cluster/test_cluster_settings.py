@@ -13,7 +13,7 @@ import pytest
 import plait
 from cluster.model.definition_commands import Bind, CreateVirtualHost, DeclareExchange, PutUser, SetPermissions
 from node.node import Node
-from plait.wire.errors import Overloaded, SettingInvalid, Unavailable
+from plait.wire.errors import Overloaded, SettingInvalid
 from plait.wire.passwords import hash_password
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.cli.command_line import CommandLine
@@ -107,23 +107,6 @@ async def test_definitions_are_replicated_and_survive_restart(tmp_path: Path) ->
         kept = definitions.users.get("kim")
         assert kept is not None
         assert kept.password == secret
-
-
-async def test_changes_are_not_proposed_while_a_node_is_older(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("node.node.FEATURES", 2)
-    async with running_node(tmp_path) as node:
-        index = node.metadata.catalogue.applied_index
-        with pytest.raises(Unavailable, match="upgrade node"):
-            await node.broker.cluster.change_settings({"moves": 3}, []).wait()
-        with pytest.raises(Unavailable, match="upgrade node"):
-            await node.metadata.submit(CreateVirtualHost("shop", "shop", 1))
-        assert node.metadata.catalogue.applied_index == index
-    monkeypatch.undo()
-    async with running_node(tmp_path) as node:
-        await node.broker.cluster.change_settings({"moves": 3}, []).wait()
-        assert await value(node, "moves") == 3
 
 
 @pytest.mark.verify

@@ -3,9 +3,8 @@
 import pytest
 import trio
 
-import plait
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import FEATURES, LEVEL_9
+from cluster.model.features import FEATURES, FLOOR
 from node.comparison import hashes
 from replication.group.driver import Group
 from tests.integration.comparison.test_repair import fill, lose_messages
@@ -143,8 +142,8 @@ def test_background_comparison_repairs_although_nodes_restart_more_often():
     simulate(scenario)
 
 
-def test_raising_the_level_compares_and_until_then_a_request_is_refused(monkeypatch):
-    level = LEVEL_9
+def test_raising_the_level_compares_the_replicas(monkeypatch):
+    level = FLOOR
     supported = property(lambda catalogue: min(level, catalogue.node_table.features))
     monkeypatch.setattr(Catalogue, "features_supported", supported)
 
@@ -153,9 +152,7 @@ def test_raising_the_level_compares_and_until_then_a_request_is_refused(monkeypa
         async with world.client(deadline_s=2) as client:
             await fill(client)
             lose_messages(world, 3, 5)
-            with pytest.raises(plait.Unavailable, match="feature level 10"):
-                await client.compare_replicas()
-            assert world.comparisons.to_sections() == {}
+            assert world.comparisons.last is None
 
             level = FEATURES
             for node in world.nodes.values():

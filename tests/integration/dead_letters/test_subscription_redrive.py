@@ -5,7 +5,6 @@ import pytest
 
 import plait
 from tests.integration.brokers import NODES, Brokers
-from tests.integration.clusters import running_cluster
 from tests.integration.dead_letters.redrive_helpers import arrived, over
 
 
@@ -108,14 +107,3 @@ async def test_redrive_is_exactly_once_across_a_leader_change(tmp_path, victim):
             assert (await dead.backlog()).records == 0
     finally:
         brokers.kill_all()
-
-
-async def test_below_feature_level_6_dead_letters_have_no_error_and_stay(tmp_path, monkeypatch):
-    monkeypatch.setattr("node.node.FEATURES", 5)
-    async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
-        dead, sales = await client.queue("dead"), await client.topic("sales")
-        await sales.publish(b"1")
-        await reject(sales, "billing", 1)
-        await arrived(dead, 1)
-        assert [each.dead_letter_error for each in await dead.peek()] == [""]
-        assert (await dead.redrive()).stayed == {"it comes from a topic": 1}

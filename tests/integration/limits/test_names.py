@@ -15,7 +15,6 @@ from plait.wire.native.responses import Listed
 from plait.worker.sources import default_dead_letter_name
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.cli.command_line import run_cli
-from tests.integration.clusters import running_cluster
 from tests.integration.dead_letters.redrive_helpers import arrived
 from tests.sampling import sampled
 
@@ -152,14 +151,3 @@ async def test_worker_shortens_its_default_dead_letter_name_to_fit(plait_broker)
         for last in "ab":
             await client.queue(default_dead_letter_name("я" * 127 + last))
         assert len(await client.list()) == 2
-
-
-async def test_below_feature_level_6_only_basic_names_are_accepted(tmp_path, monkeypatch):
-    monkeypatch.setattr("node.node.FEATURES", 5)
-    async with running_cluster(tmp_path) as cluster:
-        broker = cluster.nodes[0].broker
-        async with plait.connect(cluster.addresses) as client:
-            await client.topic("events")
-        for request in (broker.offsets.committed("a b", "events"), broker.transactions.begin("a b", 10_000)):
-            with pytest.raises(plait.Unavailable, match="feature level 6"):
-                await request.wait()

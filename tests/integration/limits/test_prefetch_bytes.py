@@ -9,11 +9,10 @@ import anyio
 import pytest
 
 import plait
-from cluster.model.features import LEVEL_6
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.cluster.nearest_helpers import address_of
 from tests.integration.cluster.routing_helpers import follower
-from tests.integration.clusters import retrying, running_cluster, until
+from tests.integration.clusters import retrying, running_cluster
 
 VALUE = bytes(10_000)
 
@@ -50,7 +49,6 @@ async def test_consumer_on_a_follower_is_throttled(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         node = await follower(cluster, "jobs")
-        await until(lambda: node.metadata.catalogue.features >= LEVEL_6)
         async with plait.connect(address_of(node)) as client:
             queue = await client.queue("jobs")
             async with queue.consume(prefetch_bytes=50_000) as consumer:

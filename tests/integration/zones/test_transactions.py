@@ -4,7 +4,6 @@ import pytest
 import trio
 from pamqp.commands import Queue
 
-from cluster.model.features import FEATURES
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.schemas.offsets import OFFSET_FETCH
@@ -108,15 +107,6 @@ async def test_a_producer_gets_no_error_when_its_coordinators_are_handed_over(zo
 
 
 @in_zones()
-async def test_below_level_10_a_producer_is_sent_to_its_coordinator(zones, monkeypatch):
-    _, producer = await prepare(zones, protocol=1)
-    monkeypatch.setattr("node.broker.kafka.coordinator_calls.LEVEL_10", FEATURES + 1)
-    await producer.add_partition()
-    await zones.move_coordinator(producer.name)
-    assert await producer.try_to_end() == Code.NOT_COORDINATOR
-
-
-@in_zones()
 async def test_a_late_commit_through_another_node_does_not_end_the_next_transaction(zones):
     _, producer = await prepare(zones, protocol=1)
     direct, forwarder = producer.coordinator, await zones.kafka(zones.leader("events"))
@@ -144,14 +134,9 @@ async def stable_offset(producer):
 
 
 @pytest.mark.parametrize("protocol", [1, 2])
-@pytest.mark.parametrize("is_below_level_10", [False, True])
 @in_zones()
-async def test_offsets_follow_their_transactions_whether_or_not_the_group_was_guessed(
-    zones, monkeypatch, is_below_level_10, protocol
-):
+async def test_offsets_follow_their_transactions_whether_or_not_the_group_was_guessed(zones, protocol):
     admin, producer = await prepare(zones, protocol)
-    if is_below_level_10:
-        monkeypatch.setattr("node.broker.kafka.transactional_producers.LEVEL_10", FEATURES + 1)
     # Whether the transaction has the next offset, whether it commits, and the committed offset after it.
     for has_offset, commits, expected in (True, True, 1), (True, False, 1), (False, True, 1), (True, True, 3):
         if protocol == 1:

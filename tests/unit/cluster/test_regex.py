@@ -100,7 +100,7 @@ def test_a_match_that_reaches_the_bound_is_undecided(pattern):
     ],
 )
 def test_a_permission_of_rabbitmq_keeps_its_text_and_its_meaning(expression, allowed):
-    rules = rules_of(expression, True)
+    rules = rules_of(expression)
     assert expression_of(rules) == expression
     assert [
         name for each in compile_rules("".join(rules)) for name in ("t-7", "Pay") if each.matches(name)

@@ -12,7 +12,6 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from cluster.catalogue.group_configs import GroupConfig
-from cluster.model.features import LEVEL_7
 from node.broker.access.guard import GuardedService
 from node.broker.access.topology import TopicView
 from node.broker.kafka.share_groups import Place, Position, ShareGroup, ShareMember
@@ -104,8 +103,6 @@ class SessionShareGroups(GuardedService):
         must_be_empty = operation != "describe"
         key = guard.used_group_key(group, operation) if must_be_empty else guard.viewed_group_key(group)
         unqualify = self._guard.names.unqualify
-        if self._guard.catalogue.features < LEVEL_7:
-            return None
         described = await self._broker.share_groups.describe(key, must_be_empty).wait()
         if described is None:
             return None

@@ -78,7 +78,7 @@ class SessionProducers(GuardedService):
     async def end(self, transaction: TransactionKey, committed: bool) -> None:
         await self._broker.producers.end(await self._checked_transaction(transaction), committed, self._tickets)
 
-    async def end_epoch(self, transaction: TransactionKey, committed: bool) -> ProducerEpoch | None:
+    async def end_epoch(self, transaction: TransactionKey, committed: bool) -> ProducerEpoch:
         transaction = await self._checked_transaction(transaction)
         return await self._broker.producers.end_epoch(transaction, committed, self._guard.user, self._tickets)
 

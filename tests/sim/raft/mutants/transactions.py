@@ -59,8 +59,11 @@ MUTANTS = (
         (
             edit(
                 TransactionalProducers.end_epoch,
-                ("if not await self._has_level(LEVEL_8):", "if True:"),
-                ("            return None", "            return ProducerEpoch(key.producer_id, key.epoch)"),
+                (
+                    "        is_exhausted = key.epoch == EPOCH_MAX",
+                    "        await self.end(key, committed, tickets)\n"
+                    "        return ProducerEpoch(key.producer_id, key.epoch)",
+                ),
             ),
         ),
         Layer.GATEWAYS,

@@ -72,7 +72,7 @@ def test_setting_the_admin_password_at_startup_keeps_its_tags():
 
 
 def test_rights_namespace_and_credential_survive_snapshot_and_backup():
-    catalogue, copy, restored = cluster(7), Catalogue(), cluster(7)
+    catalogue, copy, restored = cluster(7), Catalogue(), cluster(8)
     for command in (
         SetCredential("kim", "SCRAM-SHA-512", HASH.replace("256", "512", 1), 0),
         SetDefaultNamespace("kim", "shop", 0),

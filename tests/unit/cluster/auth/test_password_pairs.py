@@ -2,7 +2,6 @@
 
 import pytest
 
-from cluster.auth.passwords import readable_at
 from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import ChangePassword, CreateAccount, RotatePassword, SetCredential
@@ -77,7 +76,6 @@ def test_bad_second_hash_changes_nothing():
 
 def test_pair_needs_level_9_and_survives_snapshot_and_backup():
     assert isinstance(apply(cluster(8), CREATE).error, Unavailable)
-    assert readable_at(8, OLD) == OLD_256
     catalogue = after(CREATE)
     copy = Catalogue()
     copy.restore(catalogue.snapshot())

@@ -107,9 +107,9 @@ def test_user_and_permission_counts_are_limited(harness, monkeypatch):
 
 
 def test_permission_pattern_is_validated_before_proposal():
-    assert expression_of(rules_of("^(orders|audit)$", True)) == "^(orders|audit)$"
+    assert expression_of(rules_of("^(orders|audit)$")) == "^(orders|audit)$"
     with pytest.raises(errors.BadRequest, match="not a valid regular expression"):
-        expression_of(rules_of("(", True))
+        expression_of(rules_of("("))
 
 
 def test_no_hash_is_shown(harness):

@@ -13,7 +13,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.catalogue import look_ahead
-from cluster.catalogue.command_features import feature_to_propose
 from cluster.model.commands import (
     ChangeTopic,
     CreateTopic,
@@ -170,14 +169,6 @@ def test_a_native_setting_fills_a_default_and_lowers_a_limit():
         found = [[getattr(each.settings, name) for name in definition] for each in catalogue.topics("queue")]
         assert found == [[50, 80, 3, "shop.dead"], [70, 80, 2, "shop.dead"], [50, 80, 3, None]]
         assert len(catalogue.dead_letter_sources("shop.dead")) == 2
-
-
-def test_a_policy_needs_level_8_only_if_older_nodes_would_read_it_differently():
-    def level(pattern, key="expires"):
-        return feature_to_propose(PutPolicy("/", "p", pattern, "all", 0, {key: 10}, False, 0))
-
-    assert {*map(level, (r"^(?!amq\.).*", r"^a\.(?!b)", ".*(?<!dlq)$", "^((?!ab).)*$", "a|b"))} == {7}
-    assert {*map(level, PATTERNS[:5]), level("a", "lease_ms"), level("a", "ha-mode")} == {8}
 
 
 def test_a_policy_is_applied_once_for_each_declaration_that_it_may_match():

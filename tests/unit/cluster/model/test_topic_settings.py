@@ -7,7 +7,7 @@ from dataclasses import fields
 import pytest
 
 from cluster.model import topic_settings as s
-from cluster.model.features import LEVEL_9
+from cluster.model.features import FLOOR
 from plait.wire.errors import SettingInvalid
 
 ALL_OF_A_QUEUE = {
@@ -124,7 +124,7 @@ def test_kind_must_be_topic_or_queue():
 
 
 @pytest.mark.parametrize("kind", ["topic", "queue"])
-def test_every_setting_from_level_9_on_is_omitted_at_its_default(kind):
+def test_every_setting_above_the_floor_is_omitted_at_its_default(kind):
     settings = s.settings_from(kind, {})
-    older = {setting.name for setting in fields(settings) if setting.metadata["since"] < LEVEL_9}
+    older = {setting.name for setting in fields(settings) if setting.metadata["since"] <= FLOOR}
     assert s.without_newest_defaults(s.settings_to_mapping(settings)).keys() == older - s.LATER_FOR_TOPICS.keys()

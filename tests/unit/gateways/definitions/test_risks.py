@@ -9,7 +9,7 @@ from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.model.account_commands import ChangeAcls, EnableAuthentication
 from cluster.model.commands import ActivateFeatures, RegisterNode
 from cluster.model.definition_commands import ReplacePermissions
-from cluster.model.features import FEATURES, LEVEL_8, LEVEL_9
+from cluster.model.features import FEATURES, FLOOR
 from gateways.definitions.document import Document
 from gateways.definitions.mistakes import likely_mistakes
 from gateways.definitions.plan import Plan
@@ -190,16 +190,6 @@ def test_stored_rule_with_stray_spaces_is_corrected():
     assert plan.after.tables.users.permissions("ann", "/").acls == "deny topic read q"
 
 
-@pytest.mark.parametrize(
-    "last", [rights("view: c, acls: deny topic read y", "read: q"), rights(""), "permissions: {}"]
-)
-def test_older_cluster_gets_the_same_permissions(last):
-    files = rights("read: a, view: b, acls: deny topic read x", "group: g", "acls: topic read z"), last
-    old, new = (plan_of(*files, state=new_state(level)) for level in (LEVEL_8, FEATURES))
-    assert old.new_items == new.new_items
-    assert len(new.steps[0].commands) == 1 < len(old.steps[0].commands)
-
-
 def test_permissions_change_together_or_not_at_all():
     state = plan_of(rights("read: q", "read: q")).after
     before = state.tables.users.to_snapshot()
@@ -223,10 +213,8 @@ def test_prune_without_an_owner_says_what_it_keeps():
     assert "only the owner 'a' prunes its 2 items" in as_text(likely_mistakes(plan))
 
 
-@pytest.mark.parametrize("upgraded_to", [LEVEL_9, FEATURES])
-def test_a_policy_above_the_clusters_level_is_an_error_of_the_plan(upgraded_to):
-    state = new_state(LEVEL_8)
-    state.apply(RegisterNode(2, "upgraded", 0, features=upgraded_to))
-    file = BASE | {"policies": {"fair": {"pattern": "q", "definition": {"fair_by": "key"}}}}
-    plan = Plan(state, Document(file), prunes=False)
-    assert "feature level 9; nothing was done: upgrade node 1" in as_text(plan.document.errors)
+def test_a_setting_above_the_clusters_level_is_an_error_of_the_plan():
+    state = new_state(FLOOR)
+    state.apply(RegisterNode(2, "upgraded", 0, features=FEATURES))
+    plan = Plan(state, Document(BASE | {"topics": {"events": {"dedup_window_ms": 5_000}}}), prunes=False)
+    assert "feature level 11; nothing was done: upgrade node 1" in as_text(plan.document.errors)

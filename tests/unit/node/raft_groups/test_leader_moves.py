@@ -103,8 +103,7 @@ async def test_a_shutdown_names_every_partition_in_few_lines_before_it_ends(nurs
     assert len(node.moves.recent()) == LISTED_LEADER_MOVES
 
 
-def test_the_status_merges_the_newest_moves_also_with_older_nodes():
+def test_the_status_merges_the_newest_moves():
     reports = [{"leader_moves": [{"age_ms": age} for age in range(first, 40, 2)]} for first in (1, 0)]
-    reports.append({"version": "0.4.0"})
     assert [move["age_ms"] for move in take_leader_moves(reports)] == list(range(LISTED_LEADER_MOVES))
-    assert reports == [{}, {}, {"version": "0.4.0"}]
+    assert reports == [{}, {}]
