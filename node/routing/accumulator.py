@@ -26,7 +26,6 @@ from msgspec import Struct
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_7
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.mailbox import Published
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind
@@ -203,9 +202,8 @@ class Accumulator(Actor):
         """Return when another batch may follow those in flight, or None if it must wait for a result."""
         if self._has_failed or not self._may_pipeline:
             return None
-        size_bytes = sum([sent.pending.size_bytes for sent in self._sent])
-        pipelining = self._owner.forwarder.pipelining
-        return pipelining.next_batch_ns(len(self._sent), size_bytes, self._sent[-1].pending.arrived_ns)
+        sizes = [sent.pending.size_bytes for sent in self._sent]
+        return self._owner.forwarder.pipelining.next_batch_ns(sizes, self._sent[-1].pending.arrived_ns)
 
     def _send(
         self, batch: bytes, header: BatchHeader, messages: list[WaitingMessage], shared: SharedBatch | None = None
@@ -383,10 +381,9 @@ class Accumulator(Actor):
     def _reject_overflow(self, messages: list[WaitingMessage], error: PlaitError) -> None:
         """Reject what a full queue has refused, and the rest of the batch that cannot fit either."""
         refused = messages + self._take_parts(partial(_fits_no_better, messages[0]))
-        if self._owner.catalogue.features >= LEVEL_7:
-            # Publishers without confirms never learn of the refusal, so the queue counts these as discarded.
-            unnoticed = [message for message in refused if message.flow and message.flow.unacknowledged]
-            self._drops.add(len(unnoticed))
+        # Publishers without confirms never learn of the refusal, so the queue counts these as discarded.
+        unnoticed = [message for message in refused if message.flow and message.flow.unacknowledged]
+        self._drops.add(len(unnoticed))
         _reject(refused, error)
 
     def _retry_later(self, messages: list[WaitingMessage], error: PlaitError) -> int:

@@ -153,7 +153,7 @@ class ConsumerProxy:
             self.session.throttle(self.number, throttled)
 
     def set_prefetch(self, prefetch: int) -> None:
-        """Change the limit on unacknowledged records. Needs LEVEL_6."""
+        """Change the limit on unacknowledged records."""
         self.prefetch = prefetch
         if self._local is not None:
             self._local.prefetch = prefetch
@@ -348,15 +348,14 @@ class _Session:
         if consumer.options != DEFAULT_DISPATCH_OPTIONS:
             request.options = list(consumer.options)
         head, _ = await self._call(request).wait()
-        since_ms = ConsumerAttached.from_head(head).since_ms  # None from an older node
-        return consumer.options.since_ms if since_ms is None else since_ms
+        return ConsumerAttached.from_head(head).since_ms
 
     def pause(self, number: int, paused: bool) -> None:
         """Pause or resume a consumer. No retry is needed, because a lost request means the session has ended."""
         self._call(PauseConsumer(self.number, number, paused))
 
     def throttle(self, number: int, throttled: bool) -> None:
-        """Tell the leader to stop or resume assigning messages to a consumer. Older nodes do not support this."""
+        """Tell the leader to stop or resume assigning messages to a consumer."""
         self._call(ThrottleConsumer(self.number, number, throttled))
 
     def set_prefetch(self, number: int, prefetch: int) -> None:

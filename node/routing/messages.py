@@ -20,7 +20,7 @@ from replication.runtime.peer_messages import Message
 class ForwardPublish(Message, gc=False):
     """The payload is a record batch. The response is PublishStored.
 
-    Trailing fields that have their default are not sent, because older nodes do not know them.
+    Nodes of 0.5 leave out the trailing fields that have their default.
     """
 
     TAG = 0
@@ -48,7 +48,6 @@ class ForwardPublish(Message, gc=False):
 
 
 PUBLISH_HEAD_LENGTH_MAX = 1 + len(ForwardPublish.__struct_fields__)  # with the tag
-PUBLISH_HEAD_LENGTH_MIN = PUBLISH_HEAD_LENGTH_MAX - len(ForwardPublish.__struct_defaults__)
 
 
 class PublishStored(Message, gc=False):
@@ -108,17 +107,11 @@ class AttachConsumer(Message):
     options: list[Any] = field(default_factory=list)
     """The fields of `DispatchOptions`, or empty for the default options."""
 
-    def to_head(self) -> list[Any]:
-        head = super().to_head()
-        if not self.options:  # older nodes do not know the field
-            head.pop()
-        return head
-
 
 class ConsumerAttached(Message):
     IGNORES_EXTRA = True
-    since_ms: int | None = None
-    """When the consumer first attached. Older nodes do not send it."""
+    since_ms: int
+    """When the consumer first attached."""
 
 
 class PauseConsumer(Message):
@@ -171,7 +164,7 @@ class DeliveredRun(Message, gc=False):
     count: int
     size_bytes: int
     isolation_ms: int = 0
-    """Nonzero only for a suspected poison message. A 0 is not sent, because older nodes do not know the field."""
+    """Nonzero only for a suspected poison message. Nodes of 0.5 leave out a 0."""
 
 
 class LeaseTimedOut(Message):

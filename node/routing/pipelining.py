@@ -33,12 +33,13 @@ class Pipelining:
         self._cpu = CpuMeter(environment)
         self._gap_ns = GAP_NS
 
-    def next_batch_ns(self, batches: int, size_bytes: int, last_sent_ns: int) -> int | None:
+    def next_batch_ns(self, sizes: list[int], last_sent_ns: int) -> int | None:
         """Return when another batch may be sent, or None if one of those in flight must complete first.
 
-        `batches` and `size_bytes` are the number and the total size of the batches in flight.
+        `sizes` has the bytes of each batch in flight.
         """
-        if batches >= BATCHES_IN_FLIGHT or size_bytes + BATCH_BYTES > IN_FLIGHT_BYTES:
+        batches = len(sizes)
+        if batches >= BATCHES_IN_FLIGHT or sum(sizes) + BATCH_BYTES > IN_FLIGHT_BYTES:
             return None
         if last_sent_ns - self._cpu.sampled_ns >= SAMPLE_NS:
             self._gap_ns = BUSY_GAP_NS if self._cpu.take_percent() >= BUSY_PERCENT else GAP_NS

@@ -19,14 +19,13 @@ from msgspec import Struct, field
 from msgspec.structs import astuple
 
 from cluster.admission.limits import NodePressure
-from cluster.model.features import LEVEL_7
 from cluster.placement.leader_lookup import SEARCH_MS, LeaderSearch, TryNode, Wait
 from node.partition.mailbox import ClientGone, Published
 from node.partition.publish import PUBLISH_WAIT_MS, BatchKind, Publish, behind_refused_error
 from node.raft_groups.leader_cache import LeaderCache
 from node.raft_groups.transient_errors import is_transient
 from node.replicas import Replicas
-from node.routing.messages import PUBLISH_HEAD_LENGTH_MIN, ClientDisconnected, EndStream, ForwardPublish
+from node.routing.messages import ClientDisconnected, EndStream, ForwardPublish
 from node.routing.pipelining import Pipelining
 from node.routing.rpc_client import no_leader_error, search_timeout_error
 from node.routing.rpc_server import CHANNEL, remote_client_id
@@ -306,8 +305,6 @@ class PublishQueue(Actor):
             return False  # the leader could no longer deduplicate a retry of the oldest
         if self._target == self._forwarder.node_id:
             return self._in_flight_is_in_current_term()
-        if pending.after and not pending.after.promise.done and self._forwarder.features() < LEVEL_7:
-            return False  # an older leader does not check `after`
         if self._in_flight_bytes and self._in_flight_bytes + pending.size_bytes > QUEUE_BYTES_IN_FLIGHT:
             return False
         window = self._forwarder.window(self._target)
@@ -360,7 +357,6 @@ class PublishQueue(Actor):
             self._sequence = 0
         sequence = self._sequence
         self._sequence += 1
-        kind = int(pending.kind) if pending.kind and forwarder.features() >= LEVEL_7 else 0  # 0 is WHOLE
         request = ForwardPublish(
             self._group,
             self._term,
@@ -371,16 +367,10 @@ class PublishQueue(Actor):
             pending.client,
             pending.wait_left_ms(now_ns),
             after_number,
-            kind,
+            int(pending.kind),
             pending.producers,
         )
         head = [ForwardPublish.TAG, *astuple(request)]  # `to_head` without its Python call
-        # Leave out the unused optional fields, which older nodes do not know.
-        if after_number or kind or pending.producers:
-            while not head[-1]:  # stops at the last optional field that is set
-                head.pop()
-        else:
-            del head[PUBLISH_HEAD_LENGTH_MIN:]  # none is set, so keep only the required fields
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
         window.sent(pending.size_bytes)

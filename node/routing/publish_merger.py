@@ -11,7 +11,6 @@ from collections import deque
 from functools import partial
 from typing import Any
 
-from cluster.model.features import LEVEL_7
 from node.partition.mailbox import Published
 from node.records.entries import PRODUCER
 from node.routing.publish_forwarder import PendingPublish, PublishForwarder, disconnected_error
@@ -53,9 +52,8 @@ class _Partition(Actor):
         `post(None)` schedules this method. The messages themselves carry nothing.
         """
         if self.in_flight:
-            size_bytes = sum([merged.size_bytes for merged in self.in_flight])
-            pipelining = self._merger.forwarder.pipelining
-            due_ns = pipelining.next_batch_ns(len(self.in_flight), size_bytes, self.in_flight[-1].arrived_ns)
+            sizes = [merged.size_bytes for merged in self.in_flight]
+            due_ns = self._merger.forwarder.pipelining.next_batch_ns(sizes, self.in_flight[-1].arrived_ns)
             if due_ns is None or not self.collected:  # this runs again when a batch in flight has its result
                 return
             if self.scheduler.clock.monotonic_ns() < due_ns:
@@ -112,7 +110,7 @@ class PublishMerger(Actor):
         is_idempotent = header.producer_id >= 0
         if not (is_plain_record and is_idempotent) or pending.size_bytes > PART_BYTES_MAX:
             return False
-        if group in self._paused_groups or self.forwarder.features() < LEVEL_7:
+        if group in self._paused_groups:
             return False
         batch = bytes(pending.batch)
         pending.batch = batch  # keep the copy, so that `_merged` need not make another

@@ -232,9 +232,8 @@ class Session(Actor):
                     run.first_delta,
                     run.count,
                     run_bytes,
+                    item.isolation_ms,
                 ]
-                if item.isolation_ms:  # older nodes do not know the field
-                    row.append(item.isolation_ms)
                 rows.append(row)
                 bodies.append(run.body)
                 size_bytes += run_bytes

@@ -110,10 +110,10 @@ class _Appender(Actor):
 
     def _next_in_pipeline_ns(self) -> int | None:
         """Return when another request may join those in flight, or None if it must wait for a result."""
-        if self.is_failing or self._is_resending or self._owner.forwarder.features() < PipelinedAppendRpc.SINCE:
+        if self.is_failing or self._is_resending:
             return None
-        size_bytes = sum([sent.size_bytes for sent in self._sent])
-        return self._owner.forwarder.pipelining.next_batch_ns(len(self._sent), size_bytes, self._sent[-1].sent_ns)
+        sizes = [sent.size_bytes for sent in self._sent]
+        return self._owner.forwarder.pipelining.next_batch_ns(sizes, self._sent[-1].sent_ns)
 
     def _send_next(self, now_ns: int) -> None:
         owner = self._owner

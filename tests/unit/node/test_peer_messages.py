@@ -116,7 +116,7 @@ TRANSCRIBED = [
     (routing.EndStream(group=1, incarnation=2, next_stream=3), [101, 1, 2, 3]),
     (
         routing.AttachConsumer(**ATTACH, paused=False, delivered_lease_id=6, delivered_offset=7),
-        [2, 8, 2, "3.1.5", "", 20, 500, False, 6, 7],
+        [2, 8, 2, "3.1.5", "", 20, 500, False, 6, 7, []],
     ),
     (routing.ThrottleConsumer(session=1, consumer=2, throttled=True), [4, 1, 2, True]),
     (routing.SetPrefetch(session=1, consumer=2, prefetch=3), [5, 1, 2, 3]),
@@ -216,11 +216,10 @@ def test_every_message_is_pinned():
 
 def test_fields_that_older_nodes_omit_get_defaults():
     head = [0, 9, 2, 4294967297, 1, 1, 0, "native/1", 22496]
-    assert len(head) == routing.PUBLISH_HEAD_LENGTH_MIN
     publish = routing.ForwardPublish.from_head(head)
     assert (publish.after, publish.kind, publish.producers) == (0, 0, b"")
     assert routing.DeliveredRun.from_head([5, 5308416, 1, 15, 6017, False, 0, 1, 257]).isolation_ms == 0
-    assert routing.ConsumerAttached.from_head([]).since_ms is None
+    assert routing.AttachConsumer.from_head([2, 8, 2, "3.1.5", "", 20, 500, False, 6, 7]).options == []
     assert catch_up.AskTargets.from_head([]).after_group == -1
     assert parse([[], [], True], announcements.Announce).is_starting is False
 
