@@ -25,7 +25,8 @@ from cluster.admission.outcomes import (
     Wait,
     WaitResult,
 )
-from cluster.admission.rates import DrainMeter, TokenBucket
+from cluster.admission.rates import DrainMeter
+from plait.common.token_bucket import TokenBucket
 from replication.runtime.environment import NS_PER_MS
 
 WAIT_MS_MAX = 30_000

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
 from typing import TypeVar
 
-import trio
 from fastcrc import crc32
 
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
@@ -21,7 +20,8 @@ from plait.wire.batch.records import Section, sections
 from plait.wire.batch.sparse import retain_records
 from plait.wire.errors import BatchInvalid
 from plait.wire.filters import Filter, Matcher
-from replication.runtime.environment import Buffer, Tasks
+from replication.runtime.environment import Buffer, Clock, Tasks
+from replication.runtime.pacing import Pacer
 
 T = TypeVar("T")
 SLICE_RECORDS = 200
@@ -44,17 +44,17 @@ def matcher_of(record_filter: Filter) -> Matcher:
     return Matcher(record_filter)
 
 
-class ScanPacer:
-    """Counts the work of a scan across batches of any size, and yields to the event loop regularly."""
+class Scan:
+    """Decodes batches of any size for one scan, and paces it. A record counts as one item."""
 
-    __slots__ = ("_records", "_tasks", "decoded_bytes")
+    __slots__ = ("_tasks", "decoded_bytes", "pacer")
 
-    def __init__(self, tasks: Tasks | None = None) -> None:
+    def __init__(self, clock: Clock, tasks: Tasks | None = None) -> None:
         """Decode large batches on threads from `tasks`, or inline if `tasks` is None."""
+        self.pacer = Pacer(clock, items_per_round=SLICE_RECORDS)
         self._tasks = tasks
         self.decoded_bytes = 0
         """The total decompressed size of the batches scanned."""
-        self._records = 0
 
     async def decode(self, work: Callable[[int], T], records: int) -> T:
         """Call `work` with a decompression limit, in a thread if the batch is large. Raises BatchInvalid."""
@@ -70,43 +70,34 @@ class ScanPacer:
     async def count_batch(self, size_bytes: int) -> None:
         """Add a decoded batch to the work done, and yield to the event loop if enough has accumulated."""
         self.decoded_bytes += size_bytes
-        await self.count_records(BATCH_RECORDS + size_bytes // RECORD_BYTES)
-
-    async def count_records(self, records: int) -> None:
-        """Count scanned records, yielding to the event loop after every SLICE_RECORDS."""
-        self._records += records
-        if self._records >= SLICE_RECORDS:
-            self._records = 0
-            await trio.lowlevel.checkpoint()
+        await self.pacer.admit(BATCH_RECORDS + size_bytes // RECORD_BYTES)
 
 
 async def find_matches(
-    batch: Buffer, header: BatchHeader, matcher: Matcher, pacer: ScanPacer
+    batch: Buffer, header: BatchHeader, matcher: Matcher, scan: Scan
 ) -> tuple[list[RecordPosition], bytes | None]:
     """Return the positions of a batch's matching records, and its decompressed body if it has one section."""
     found: list[RecordPosition] = []
     if header.is_control:
         return [], b""
     try:
-        parts, (body, section, may_match) = await pacer.decode(
-            partial(_open, batch, header, matcher), header.count
-        )
+        parts, (body, section, may_match) = await scan.decode(partial(_open, batch, header, matcher), header.count)
         first = 0
         while True:
-            await pacer.count_batch(len(body))
+            await scan.count_batch(len(body))
             for index, record in enumerate(checked_records(body, section), first) if may_match else ():
                 if matcher.matches(record):
                     found.append((index, record.offset))
                 if extra := len(record.packed_headers) // RECORD_HEADER_BYTES:
-                    await pacer.count_records(extra)
+                    await scan.pacer.admit(extra)
                 if index % SLICE_RECORDS == SLICE_RECORDS - 1:
-                    await pacer.count_records(SLICE_RECORDS)
+                    await scan.pacer.admit(SLICE_RECORDS)
             if may_match:
-                await pacer.count_records(section.count % SLICE_RECORDS)
+                await scan.pacer.admit(section.count % SLICE_RECORDS)
             first += section.count
             if first >= header.count:
                 return found, body if section is header else None
-            body, section, may_match = await pacer.offload(lambda _: _decode(parts, matcher))
+            body, section, may_match = await scan.offload(lambda _: _decode(parts, matcher))
     except BatchInvalid:
         return [], b""
 
@@ -125,30 +116,30 @@ def _decode(parts: Iterator[Section], matcher: Matcher) -> tuple[bytes, BatchHea
     return data, section, matcher.may_match(data)
 
 
-async def unmatched_ranges(batch: Buffer, matcher: Matcher, pacer: ScanPacer) -> list[Range]:
+async def unmatched_ranges(batch: Buffer, matcher: Matcher, scan: Scan) -> list[Range]:
     """Return the sorted offset ranges of a batch's records that do not match the filter."""
     header = read_header(batch)
-    matches, _ = await find_matches(batch, header, matcher, pacer)
+    matches, _ = await find_matches(batch, header, matcher, scan)
     return _between(header.base_offset, header.last_offset, (offset for _, offset in matches))
 
 
 async def filter_batch(
-    batch: Buffer, matcher: Matcher, first: int, max_bytes: int, pacer: ScanPacer
+    batch: Buffer, matcher: Matcher, first: int, max_bytes: int, scan: Scan
 ) -> tuple[Buffer | None, int]:
     """Return a batch of the matching records from offset `first` (None if empty), and the offset to resume at.
 
     Records keep their offsets. If the matches exceed `max_bytes`, the resume offset is inside the batch.
     """
     header = read_header(batch)
-    matches, body = await find_matches(batch, header, matcher, pacer)
+    matches, body = await find_matches(batch, header, matcher, scan)
     selected = [each for each in matches if each[1] >= first]
     if not selected:
         return None, header.last_offset + 1
     if len(selected) == header.count and len(batch) <= max_bytes:
         return batch, header.last_offset + 1
     if body is None:  # a page at a time would decompress the batch again for each page
-        return await pacer.offload(lambda _: _compressed_matches(batch, header, [each for _, each in selected]))
-    at = await pacer.decode(lambda _: positions(body), header.count)
+        return await scan.offload(lambda _: _compressed_matches(batch, header, [each for _, each in selected]))
+    at = await scan.decode(lambda _: positions(body), header.count)
     fitting = 0
     for index, _ in selected:
         max_bytes -= at[index + 1] - at[index]

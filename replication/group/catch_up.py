@@ -15,6 +15,7 @@ from collections.abc import Callable
 import trio
 from msgspec import Struct, field
 
+from plait.common.token_bucket import NS_PER_S
 from plait.wire.errors import StorageDamaged
 from replication.machine.interface import Entry
 from replication.raft.core import RaftCore
@@ -23,7 +24,7 @@ from replication.raft.progress import Progress, ReplicationMode
 from replication.storage.entry_batch import payload_bytes_of
 from replication.storage.log import GroupLog
 from replication.storage.step_size import BOOST_MAX, next_boost
-from replication.storage.throttle import NS_PER_S, Job, Throttle
+from replication.storage.throttle import Job, Throttle
 
 BOOSTED_STEPS = 4
 """Steps in flight to a follower that must gain faster, so that its disk does not idle during round trips."""

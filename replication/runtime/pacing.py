@@ -88,18 +88,26 @@ async def enter_slice(clock: Clock) -> None:
 class Pacer:
     """Counts the work of one request, in items of some microseconds each."""
 
-    __slots__ = ("_clock", "_items")
+    __slots__ = ("_clock", "_items", "_items_per_round")
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, items_per_round: int = 0) -> None:
+        """With `items_per_round`, the work yields after that many items, instead of using up the slice.
+
+        That is for a scan of a whole backlog, which would otherwise lengthen every round until it ends.
+        """
         self._clock = clock
         self._items = 0
+        self._items_per_round = items_per_round
 
     async def admit(self, items: int = 1) -> None:
         """Wait until the request may work on `items` more."""
         self._items += items
-        if self._items >= ITEMS_PER_CHECK:
+        if self._items >= (self._items_per_round or ITEMS_PER_CHECK):
             self._items = 0
-            await enter_slice(self._clock)
+            if self._items_per_round:
+                await trio.lowlevel.checkpoint()
+            else:
+                await enter_slice(self._clock)
 
     async def each(self, items: Iterable[T], cost: int = 1) -> AsyncIterator[T]:
         """Iterate over `items`, which no other task may change. Each counts as `cost` items."""

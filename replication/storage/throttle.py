@@ -12,13 +12,13 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from plait.common.token_bucket import NS_PER_S, TokenBucket
 from replication.machine.interface import Entry
 from replication.runtime.environment import NS_PER_MS, Clock
 from replication.storage.entry_batch import payload_bytes_of
 from replication.storage.settings import STEP_BYTES_MIN
 from replication.storage.step_size import STEP_BYTES_MAX, StepSize
 
-NS_PER_S = 1_000_000_000
 HURRY_NS = 2 * NS_PER_S
 """How long `Throttle.hurry` lasts. A leader repeats it with each snapshot offer."""
 STEP_SHARES_MAX = 4
@@ -37,13 +37,12 @@ Key = tuple[int, ...]
 
 
 class RateLimiter:
-    """Assigns send times to chunks so that the byte rate stays within the limit."""
+    """Assigns send times to chunks, from a token bucket without a burst that follows a changing limit."""
 
     def __init__(self, bytes_per_s: Callable[[], int | None]) -> None:
         """Create the limiter. `bytes_per_s` returns the current limit, or None for unlimited."""
         self._bytes_per_s = bytes_per_s
-        self._next_send_ns = 0
-        """The earliest time at which the rate limit allows another chunk to be sent."""
+        self._bucket: TokenBucket | None = None
 
     def chunk_bytes(self, max_bytes: int) -> int:
         """Return the chunk size to use: one second's worth of bytes, at most `max_bytes`."""
@@ -52,23 +51,25 @@ class RateLimiter:
 
     def wait_ns(self, now_ns: int) -> int:
         """Return how long a new chunk would have to wait."""
-        return max(0, self._next_send_ns - now_ns) if self._bytes_per_s() is not None else 0
+        rate = self._bytes_per_s()
+        if rate is None:
+            self._bucket = None
+            return 0
+        self._bucket = self._bucket or TokenBucket(rate, now_ns, burst_ms=0)
+        self._bucket.set_rate(rate, now_ns)
+        return self._bucket.take(0, now_ns)
 
     def reserve(self, size_bytes: int, now_ns: int) -> int:
         """Reserve bandwidth for a chunk and return its send time. The reservation counts even if unused."""
-        rate = self._bytes_per_s()
-        if rate is None:
-            self._next_send_ns = now_ns
-            return now_ns
-        at_ns = max(self._next_send_ns, now_ns)
-        self._next_send_ns = at_ns + size_bytes * NS_PER_S // rate
+        at_ns = now_ns + self.wait_ns(now_ns)
+        if self._bucket is not None:
+            self._bucket.take(size_bytes, now_ns)
         return at_ns
 
     def refund(self, size_bytes: int) -> None:
         """Release the unused bytes of a reservation."""
-        rate = self._bytes_per_s()
-        if rate is not None:
-            self._next_send_ns -= size_bytes * NS_PER_S // rate
+        if self._bucket is not None:
+            self._bucket.refund(size_bytes)
 
 
 class Throttle:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from node.partition.reading.fetch import Fetched
-from node.records.filtering import ScanPacer, filter_batch, matcher_of
+from node.records.filtering import Scan, filter_batch, matcher_of
 from plait.wire.batch import read_header
 from plait.wire.filters import Filter
 from replication.runtime.environment import NS_PER_MS, Buffer, Clock, Tasks
@@ -33,7 +33,7 @@ async def fetch_filtered(
     """
     matcher = matcher_of(record_filter)
     deadline_ns = clock.monotonic_ns() + wait_ms * NS_PER_MS
-    pacer = ScanPacer(tasks)
+    scan = Scan(clock, tasks)
     while True:
         left_ms = max(0, (deadline_ns - clock.monotonic_ns()) // NS_PER_MS)
         found = await fetch(offset, left_ms).wait()
@@ -41,18 +41,13 @@ async def fetch_filtered(
         remaining_bytes = max_bytes
         for batch in found.batches:
             header = read_header(batch)
-            matching, offset = await filter_batch(batch, matcher, offset, remaining_bytes, pacer)
+            matching, offset = await filter_batch(batch, matcher, offset, remaining_bytes, scan)
             if matching is not None:
                 batches.append(matching)
                 remaining_bytes -= len(matching)
-            if remaining_bytes <= 0 or offset <= header.last_offset or pacer.decoded_bytes >= SCAN_BYTES:
+            if remaining_bytes <= 0 or offset <= header.last_offset or scan.decoded_bytes >= SCAN_BYTES:
                 break  # the next request continues from here
         else:
             offset = max(offset, found.next_offset)  # skip compacted and aborted records
-        if (
-            batches
-            or not found.batches
-            or pacer.decoded_bytes >= SCAN_BYTES
-            or clock.monotonic_ns() >= deadline_ns
-        ):
+        if batches or not found.batches or scan.decoded_bytes >= SCAN_BYTES or clock.monotonic_ns() >= deadline_ns:
             return Fetched(found.start_offset, found.end_offset, offset, batches)

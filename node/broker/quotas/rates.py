@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from cluster.admission.rates import NS_PER_S, TokenBucket
+from plait.common.token_bucket import NS_PER_S, TokenBucket
 
 DEBT_NS_MAX = 60 * NS_PER_S
 """The longest that past traffic can make a client wait."""

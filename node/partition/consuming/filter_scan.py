@@ -14,7 +14,7 @@ from typing import Any
 
 from node.delivery.inflight_window import LARGE_WINDOW_MAX, WINDOW_RANGES_MAX
 from node.records.entries import batch_of
-from node.records.filtering import ScanPacer, unmatched_ranges
+from node.records.filtering import Scan, unmatched_ranges
 from node.records.tiered_log import RecordLog
 from node.state.subscriptions import TopicSubscription
 from node.structures.ranges import Range, extend
@@ -126,11 +126,11 @@ class FilterScanner:
             entries = await self._log.read_from_offset(first, FILTER_SCAN_BYTES)
         offset = first
         unmatched: list[Range] = []
-        pacer = ScanPacer(self._tasks)
+        scan = Scan(self._clock, self._tasks)
         for entry in entries:
             if entry.base_offset + entry.record_count > end:
                 break  # uncommitted, or beyond the start of an open transaction
-            for low, high in await unmatched_ranges(batch_of(entry.payload), self._matcher, pacer):
+            for low, high in await unmatched_ranges(batch_of(entry.payload), self._matcher, scan):
                 if high >= first:
                     extend(unmatched, max(low, first), high)
             offset = entry.base_offset + entry.record_count

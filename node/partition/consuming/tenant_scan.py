@@ -26,7 +26,7 @@ from node.delivery.subscription import SharedSubscription
 from node.partition.context import PartitionContext
 from node.records.decompress import INLINE_BYTES_MAX
 from node.records.entries import batch_of
-from node.records.filtering import ScanPacer
+from node.records.filtering import Scan
 from node.records.tenants import TenantReader
 from node.state.machine import PartitionState
 from node.structures.incremental_free import free_all, free_chunk
@@ -253,14 +253,14 @@ class TenantScan:
         except PlaitError:  # consumers get the error when these records are delivered
             await self._context.clock.sleep_ms(RETRY_MS)
             return
-        pacer = ScanPacer(self._context.tasks)
+        scan = Scan(self._context.clock, self._context.tasks)
         for entry in entries:
             if self._is_stopped or entry.base_offset >= end:
                 break
             if self._add_small(entry):
-                await pacer.count_records(entry.record_count)
+                await scan.pacer.admit(entry.record_count)
             else:
-                await self._add_large(entry, pacer)
+                await self._add_large(entry, scan)
         if self._is_stopped:
             return
         if self._index.end == first:  # nothing was found: compaction has removed the records up to `end`
@@ -269,20 +269,20 @@ class TenantScan:
             self._backlogs.list_some()
             await trio.lowlevel.checkpoint()
 
-    async def _add_large(self, entry: Entry, pacer: ScanPacer) -> None:
+    async def _add_large(self, entry: Entry, scan: Scan) -> None:
         """Index a batch in steps. Records that cannot be decoded get no tenant."""
         batch = batch_of(entry.payload)
         with suppress(BatchInvalid):
             header = read_header(batch)
-            # `_open` parses no records, so only the size decides whether the pacer runs it in a thread.
-            parts, first_section = await pacer.decode(partial(_open, batch, header), records=0)
+            # `_open` parses no records, so only the size decides whether the scan runs it in a thread.
+            parts, first_section = await scan.decode(partial(_open, batch, header), records=0)
             section: Section | None = first_section
             while section is not None and not self._is_stopped:
                 await self._add_section(section)
                 _, section_header = section
                 if section_header is header:  # the batch has only this section
                     break
-                section = await pacer.offload(lambda _max_bytes: next(parts, None))
+                section = await scan.offload(lambda _max_bytes: next(parts, None))
         if not self._is_stopped:
             # Move the index to the batch's end, past any offsets that yielded no record.
             self._backlogs.add(starts=(), end=entry.base_offset + entry.record_count)

@@ -11,7 +11,7 @@ from node.broker.consume import filtered_fetch
 from node.broker.consume.filtered_fetch import fetch_filtered
 from node.partition.reading.fetch import Fetched
 from node.records.decompress import INLINE_BYTES_MAX
-from node.records.filtering import SLICE_RECORDS, ScanPacer, filter_batch, matcher_of, unmatched_ranges
+from node.records.filtering import SLICE_RECORDS, Scan, filter_batch, matcher_of, unmatched_ranges
 from plait.wire.batch import BatchBuilder, BatchLimits, Record, assigned, iterate, read_header, validate
 from plait.wire.batch.sparse import retain_records
 from plait.wire.filters import Filter
@@ -41,8 +41,8 @@ def matching(batches: list[bytes], first: int) -> list[Record]:
 async def test_filtered_batch_is_valid(compression: str) -> None:
     batch = batch_of(10, [True, False, False, True, True, False], compression)
     matcher = matcher_of(WANTED)
-    assert await unmatched_ranges(batch, matcher, ScanPacer()) == [(11, 12), (15, 15)]
-    found, behind = await filter_batch(batch, matcher, 10, 1 << 20, ScanPacer())
+    assert await unmatched_ranges(batch, matcher, Scan(TrioClock())) == [(11, 12), (15, 15)]
+    found, behind = await filter_batch(batch, matcher, 10, 1 << 20, Scan(TrioClock()))
     assert found is not None
     assert behind == 16
     assert list(iterate(found)) == matching([batch], 0)
@@ -51,15 +51,18 @@ async def test_filtered_batch_is_valid(compression: str) -> None:
 
 async def test_fully_matching_batch_is_unchanged() -> None:
     batch = batch_of(10, [True, True])
-    assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (batch, 12)
-    assert await filter_batch(batch_of(10, [False]), matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 11)
+    assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, Scan(TrioClock())) == (batch, 12)
+    assert await filter_batch(batch_of(10, [False]), matcher_of(WANTED), 10, 1 << 20, Scan(TrioClock())) == (
+        None,
+        11,
+    )
 
 
 async def test_undecodable_batch_matches_nothing() -> None:
     batch = bytearray(batch_of(10, [True, True], "gzip"))
     batch[70:75] = b"xxxxx"
-    assert await unmatched_ranges(batch, matcher_of(WANTED), ScanPacer()) == [(10, 11)]
-    assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 12)
+    assert await unmatched_ranges(batch, matcher_of(WANTED), Scan(TrioClock())) == [(10, 11)]
+    assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, Scan(TrioClock())) == (None, 12)
 
 
 async def test_batch_with_forged_offsets_matches_nothing() -> None:
@@ -67,8 +70,8 @@ async def test_batch_with_forged_offsets_matches_nothing() -> None:
     assert apart is not None
     forged = claiming(apart, 2)
     validate(forged, BatchLimits())  # topics accept compressed batches without decoding them
-    assert await unmatched_ranges(forged, matcher_of(WANTED), ScanPacer()) == [(10, 11)]
-    assert await filter_batch(forged, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 12)
+    assert await unmatched_ranges(forged, matcher_of(WANTED), Scan(TrioClock())) == [(10, 11)]
+    assert await filter_batch(forged, matcher_of(WANTED), 10, 1 << 20, Scan(TrioClock())) == (None, 12)
 
 
 class Log:
@@ -162,9 +165,9 @@ async def test_scan_limit_counts_decompressed_bytes(
 async def test_large_batch_is_filtered_in_a_thread(wanted: Filter) -> None:
     batch = batch_of(10, [True, False, True], "gzip", value_bytes=INLINE_BYTES_MAX)
     matcher, threads = matcher_of(wanted), Threads()
-    assert await unmatched_ranges(batch, matcher, ScanPacer(threads)) == await unmatched_ranges(
-        batch, matcher, ScanPacer()
+    assert await unmatched_ranges(batch, matcher, Scan(TrioClock(), threads)) == await unmatched_ranges(
+        batch, matcher, Scan(TrioClock())
     )
     assert threads.works == 1
-    some = await filter_batch(batch, matcher, 10, 1 << 20, ScanPacer(threads))
-    assert some == await filter_batch(batch, matcher, 10, 1 << 20, ScanPacer())
+    some = await filter_batch(batch, matcher, 10, 1 << 20, Scan(TrioClock(), threads))
+    assert some == await filter_batch(batch, matcher, 10, 1 << 20, Scan(TrioClock()))

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from replication.storage.throttle import NS_PER_S, RateLimiter, Throttle
+from plait.common.token_bucket import NS_PER_S
+from replication.storage.throttle import RateLimiter, Throttle
 from tests.unit.replication.runtime.actor_helpers import TrioClock
 
 PIECES = st.lists(st.tuples(st.integers(0, 3_000_000), st.integers(0, 2 * NS_PER_S)), min_size=1, max_size=40)

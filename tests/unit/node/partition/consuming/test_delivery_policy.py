@@ -7,13 +7,13 @@ from typing import cast
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.admission.rates import NS_PER_S
 from cluster.model.topic_settings import QueueSettings
 from node.dispatch.consumer import UNRANKED, Consumer, DispatchOptions, Reservation
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.records.cache import RecordCache
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from plait.common.token_bucket import NS_PER_S
 from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
 from tests.partition_commands import Command
