@@ -31,11 +31,8 @@ if TYPE_CHECKING:
     from plait.client.messages.types import Message as Message
     from plait.client.messages.types import Received as Received
     from plait.client.publishing.producer import Producer as Producer
-    from plait.client.queues.admin import Redriven as Redriven
     from plait.client.queues.admin import RedriveStatus as RedriveStatus
-    from plait.client.queues.browse import Held as Held
     from plait.client.queues.browse import Page as Page
-    from plait.client.queues.browse import Peeked as Peeked
     from plait.client.queues.browse import PeekedMessage as PeekedMessage
     from plait.client.queues.browse import PendingRange as PendingRange
     from plait.client.queues.browse import Trace as Trace
@@ -86,16 +83,14 @@ if TYPE_CHECKING:
     from plait.worker.hooks import HandlerFailure as HandlerFailure
 
 _EXPORTS = {
-    "plait.client.queues.admin": ("RedriveStatus", "Redriven"),
+    "plait.client.queues.admin": ("RedriveStatus",),
     "plait.client.users": ("AccessKey",),
     "plait.client.client": ("Backlog", "Client", "Description", "Queue", "Receipt", "Topic", "connect"),
     "plait.client.queues.consumer": ("Consumer",),
     "plait.client.exchange": ("Exchange",),
     "plait.client.topics.group": ("GroupSubscription",),
     "plait.client.queues.browse": (
-        "Held",
         "Page",
-        "Peeked",
         "PeekedMessage",
         "PendingRange",
         "Trace",

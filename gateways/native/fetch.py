@@ -94,7 +94,7 @@ class Fetch:
 
     def _on_polled(self, offset: int, promise: Promise[Fetched], poll: Promise[Fetched]) -> None:
         found = poll.value
-        if found is None or found.batches or found.end_offset <= offset:  # older nodes always return a batch
+        if found is None or found.batches or found.end_offset <= offset:
             promise.complete_from(poll)
         else:
             self._budget.enqueue(partial(self._read, offset, promise))

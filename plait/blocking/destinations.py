@@ -58,7 +58,6 @@ class Queue(Destination[source.Queue], Receivable[source.Queue]):
     purge = call(source.Queue.purge)
     redrive = call(source.Queue.redrive)
     redrive_status = call(source.Queue.redrive_status)
-    redriven = redrive_status  # compatibility alias
     stop_redrive = call(source.Queue.stop_redrive)
 
 

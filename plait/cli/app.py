@@ -13,7 +13,7 @@ from plait.common import exit_codes
 from plait.version import __version__
 
 COMPLETE = "__complete"
-"""The hidden command of cyclopts that completes a word. The scripts of version 0.2 call it."""
+"""The hidden command of cyclopts that completes a word."""
 GLOBAL_FLAGS = {"--server": True, "--context": True, "--namespace": True, "--timeout": True, "--json": False}
 """Flags that may also precede the command, mapped to whether they take a value."""
 COMMANDS = {

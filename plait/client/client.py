@@ -53,8 +53,7 @@ from plait.client.users import (
     set_password,
 )
 from plait.config.password_file import PasswordFile
-from plait.wire.errors import BadRequest, NotFound, SettingInvalid, UnsupportedVersion, WrongKind
-from plait.wire.native.features import FEATURE_AVAILABLE, FEATURE_COMPARE
+from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
 from plait.wire.native.requests.core import (
     Change,
     ChangeClusterSettings,
@@ -65,7 +64,6 @@ from plait.wire.native.requests.core import (
     ComparisonProgress,
     Create,
     DeleteGroup,
-    Describe,
     DescribeAvailable,
     DescribeGroup,
     Groups,
@@ -219,11 +217,7 @@ class Client:
 
         Its figures leave out the partitions in `Description.unavailable`.
         """
-        connection = self._connection
-        result = await connection.request(
-            lambda: DescribeAvailable(name) if connection.supports(FEATURE_AVAILABLE) else Describe(name),
-            Described,
-        )
+        result = await self._connection.request(lambda: DescribeAvailable(name), Described)
         return _description(result.description)
 
     async def diagnose(self, name: str) -> Sequence[dict[str, str]]:
@@ -261,8 +255,6 @@ class Client:
         finished and of all Raft groups. Raises NotFound, BadRequest or InUse for a choice that it refuses.
         """
         connection = self._connection
-        if not connection.supports(FEATURE_COMPARE):
-            raise UnsupportedVersion("this broker cannot compare replicas; upgrade all nodes to version 0.5")
         progress = (await connection.request(lambda: Compare(dict(keep or {})), Described)).description
         number = progress["request"]
         while not progress["finished"]:
@@ -710,7 +702,6 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     - `ssl_context`: replaces the three `tls_` arguments. It, or any of them, turns TLS on for an address without a
       scheme.
     - `environment`: a `ClientEnvironment` that replaces the network, randomness and wall clock in simulations.
-      `outside` is its former name.
 
     Leaving the block flushes publishes, cancels consumers and disconnects. Raises Unavailable if no broker
     responds, AuthenticationFailed, TlsFailed, UnsupportedVersion, or BadRequest for an invalid address.
@@ -732,7 +723,6 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         user: str | None = None,
         password: str | PasswordFile | None = None,
         token: Token | None = None,
-        outside: ClientEnvironment | None = None,
         rack: str | None = None,
     ) -> None:
         if not isinstance(rack, str | None):
@@ -748,7 +738,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             target = parse_target(address)
             login = find_login(user, password, target.credentials, token)
             context = tls_context(default_scheme(target), tls_ca, tls_cert, tls_key, ssl_context)
-            network = with_tls(environment or outside or ClientEnvironment(), context)
+            network = with_tls(environment or ClientEnvironment(), context)
             own_rack = os.environ.get("PLAIT_RACK", "") if rack is None else rack
             return lambda: Connection(target.addresses, name or "", namespace, timeout_s, network, login, own_rack)
 

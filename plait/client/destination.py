@@ -103,7 +103,6 @@ class Destination:
 
     group_by_priority = False
     """Whether records may be grouped by priority within a batch."""
-    arranged = group_by_priority  # compatibility alias
 
     def __init__(self, client: DestinationClient, description: Description) -> None:
         self.name = description.name

@@ -38,7 +38,7 @@ from plait.wire.errors import (
     TransactionAborted,
     cause_of,
 )
-from plait.wire.native.features import ATTEMPT_BITS, FEATURE_ATTEMPT, TAKE_RANGES_MAX
+from plait.wire.native.features import ATTEMPT_BITS, TAKE_RANGES_MAX
 from plait.wire.native.requests.core import Commit, MemberCommit
 from plait.wire.native.requests.transactions import (
     BeginTransaction,
@@ -246,8 +246,6 @@ class Transaction:
         """
         connection = self._connection
         timeout_ms = max(0, round(self._timeout_s * 1_000))
-        if not connection.supports(FEATURE_ATTEMPT):
-            return BeginTransaction(self.name, timeout_ms)
         is_first_attempt = not connection.begin_attempt
         if is_first_attempt:
             # The random high bits identify this client, and the low bits count its attempts.

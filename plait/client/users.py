@@ -18,7 +18,6 @@ import anyio
 from plait.client.network.connection import Connection
 from plait.client.network.login import Login
 from plait.wire.errors import BadRequest, NotFound
-from plait.wire.native.features import FEATURE_IDENTITY, FEATURE_SHA_512
 from plait.wire.native.requests.permissions import (
     ChangeRights,
     GrantPermissions,
@@ -37,7 +36,7 @@ from plait.wire.native.requests.users import (
     SetPassword,
 )
 from plait.wire.native.responses import Described, Empty, Listed
-from plait.wire.passwords import SALT_BYTES, Salting, hash_pair, import_hash, with_one_spelling
+from plait.wire.passwords import SALT_BYTES, Salting, hash_pair, import_hash
 
 KEY_ID_PREFIX = "PLAK"
 Patterns = str | Sequence[str]
@@ -45,7 +44,7 @@ Patterns = str | Sequence[str]
 
 
 async def create_user(connection: Connection, name: str, password: str | None, administrator: bool) -> None:
-    password_hash = "" if password is None else await _hash(connection, password)
+    password_hash = "" if password is None else await _hash(password)
     await connection.request(lambda: CreateUser(name, password_hash, administrator), Empty)
 
 
@@ -59,7 +58,7 @@ async def put_user(
     if isinstance(tags, str):
         raise BadRequest(f"Expected a list of tags, got {tags!r:.100}; nothing was changed.")
     if password:  # it overrides any `rabbitmq_hash`
-        password_hash = await _hash(connection, password)
+        password_hash = await _hash(password)
     elif password is None and rabbitmq_hash:
         password_hash = import_hash(*rabbitmq_hash)
     else:  # an empty hash disables password login, unless `keep_password` is set
@@ -76,7 +75,7 @@ async def set_password(connection: Connection, name: str | None, password: str, 
         if not name:
             raise BadRequest("This client has no user: name the user whose password to change.")
     if keep_old_s is None:
-        password_hash = await _hash(connection, password)
+        password_hash = await _hash(password)
         await connection.request(lambda: SetPassword(name, password_hash), Empty)
     elif 0 <= keep_old_s * 1_000 <= KEEP_OLD_MS_MAX:
         password_hash = await hash_for_user(connection, name, password)
@@ -100,7 +99,7 @@ async def hash_for_user(connection: Connection, name: str, password: str) -> str
     try:
         current = (await connection.request(lambda: PasswordSalt(name), Described)).description
     except NotFound:
-        return await _hash(connection, password)
+        return await _hash(password)
     # `current` has the SHA-256 salt at its top level, and any SHA-512 salt nested under "sha512".
     sha512 = _salting(current["sha512"]) if "sha512" in current else None
     return await anyio.to_thread.run_sync(hash_pair, password, _salting(current), sha512)
@@ -110,13 +109,10 @@ def _salting(description: dict[str, Any]) -> Salting:
     return Salting(description["salt"], description["iterations"])
 
 
-async def _hash(connection: Connection, password: str) -> str:
+async def _hash(password: str) -> str:
     sha256 = Salting(secrets.token_bytes(SALT_BYTES))
-    sha512 = Salting(secrets.token_bytes(SALT_BYTES)) if connection.supports(FEATURE_SHA_512) else None
-    hashed = await anyio.to_thread.run_sync(hash_pair, password, sha256, sha512)
-    # A hash can have keys for two spellings of the password, with and without SASLprep. A broker that lacks
-    # FEATURE_IDENTITY accepts only a hash for one spelling.
-    return hashed if connection.supports(FEATURE_IDENTITY) else with_one_spelling(hashed)
+    sha512 = Salting(secrets.token_bytes(SALT_BYTES))
+    return await anyio.to_thread.run_sync(hash_pair, password, sha256, sha512)
 
 
 @dataclass(frozen=True, slots=True)

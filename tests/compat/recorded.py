@@ -16,11 +16,6 @@ NAMESPACES = ("flushed", "wal")
 """Both hold the same state: one in segments and snapshots, the other only in the WAL."""
 PACKED = ("data/**/*", "*/data/**/*", "backup/*", "archive/**/*")
 ANY = "<any>"
-FROM_ENVIRONMENT = {
-    "POSITIONAL_OR_KEYWORD address='127.0.0.1:4150'": "POSITIONAL_OR_KEYWORD address=None",
-    "KEYWORD_ONLY namespace=''": "KEYWORD_ONLY namespace=None",
-}
-"""Defaults that are now None, which means the same unless PLAIT_SERVER or PLAIT_NAMESPACE is set."""
 
 
 def load(release: str, name: str):
@@ -70,7 +65,6 @@ def missing(old: dict[str, list[str]], new: dict[str, list[str]]) -> list[str]:
 
 def accepts_old_calls(old: list[str], new: list[str]) -> bool:
     """Tell whether every call to the old parameters means the same with the new ones."""
-    old = [each if each in new else FROM_ENVIRONMENT.get(each, each) for each in old]
     positional = [each for each in old if "POSITIONAL" in each]
     new = [each.partition("=")[0] if each.partition("=")[0] in old else each for each in new]  # may gain a default
     added_are_optional = all("=" in each or each.startswith("VAR_") for each in new if each not in old)

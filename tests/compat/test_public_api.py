@@ -1,4 +1,4 @@
-"""The public names of the releases still exist and accept the same calls."""
+"""What the last release's guides and reference show still exists, and accepts the same calls."""
 
 from __future__ import annotations
 
@@ -13,33 +13,39 @@ from tests.compat import surface
 from tests.compat.processes import RELEASES
 from tests.compat.recorded import accepts_old_calls, differences, load, missing
 
-APIS = {release: load(release, "api") for release in RELEASES}
+REMOVED = {
+    "names": {"Held", "Peeked", "Redriven", "redriven"},
+    "parameters": {"KEYWORD_ONLY outside=None"},
+    "flags": {"--passing", "--take"},
+}
+"""What the release had, but only for older programs. None of its guides or reference pages shows these."""
 
 
-@pytest.fixture(params=RELEASES)
-def api(request):
-    return APIS[request.param]
+def without_removed(recorded):
+    """Return the recorded API without the keys and list items that were removed on purpose."""
+    removed = set().union(*REMOVED.values())
+    if isinstance(recorded, dict):
+        return {key: without_removed(value) for key, value in recorded.items() if key not in removed}
+    if isinstance(recorded, list):
+        return [without_removed(item) for item in recorded if not (isinstance(item, str) and item in removed)]
+    return recorded
 
 
-def each_of(section: str) -> list[tuple[str, str]]:
-    """Return (release, key) for the entries of a section, without those that repeat an earlier release's."""
-    entries = (
-        (release, key, value) for release in RELEASES[::-1] for key, value in APIS[release][section].items()
-    )
-    return list({(key, repr(value)): (release, key) for release, key, value in entries}.values())
+RECORDED = load(RELEASES[-1], "api")
+API = RECORDED | {section: without_removed(RECORDED[section]) for section in ("exports", "classes", "commands")}
 
 
-def test_modules_keep_their_exports(api):
-    for name, exports in api["exports"].items():
+def test_modules_keep_their_exports():
+    for name, exports in API["exports"].items():
         module = import_module(name)
         assert [export for export in exports if not hasattr(module, export)] == [], name
-    assert set(api["exports"]["plait"]) <= set(plait.__all__)
+    assert set(API["exports"]["plait"]) <= set(plait.__all__)
 
 
-@pytest.mark.parametrize(("release", "path"), each_of("classes"))
-def test_class_keeps_its_module_members_and_signatures(release, path):
+@pytest.mark.parametrize("path", API["classes"])
+def test_class_keeps_its_module_members_and_signatures(path):
     members = surface.members(resolve_name(path))
-    for name, old in APIS[release]["classes"][path].items():
+    for name, old in API["classes"][path].items():
         assert name in members
         new = members[name]
         if "attribute" in (old, new):
@@ -49,8 +55,8 @@ def test_class_keeps_its_module_members_and_signatures(release, path):
             assert accepts_old_calls(old["parameters"], new["parameters"]), name
 
 
-def test_subscribe_keeps_its_options(api):
-    for old in api["overloads"]:
+def test_subscribe_keeps_its_options():
+    for old in API["overloads"]:
         assert any(accepts_old_calls(old, new) for new in surface.subscribe_overloads()), old
 
 
@@ -59,17 +65,17 @@ def commands():
     return surface.commands()
 
 
-def test_commands_keep_their_flags_and_arguments(api, commands):
-    assert set(api["commands"]) <= set(commands)
-    for name, old in api["commands"].items():
+def test_commands_keep_their_flags_and_arguments(commands):
+    assert set(API["commands"]) <= set(commands)
+    for name, old in API["commands"].items():
         assert set(old["flags"]) <= set(commands[name]["flags"]), name
         assert set(old["positional"]) <= set(commands[name]["positional"]), name
         assert commands[name]["required"] <= old["required"], name
 
 
-@pytest.mark.parametrize(("release", "key"), each_of("settings"))
-def test_setting_is_read_from_its_flag_variable_and_file_key(release, key, tmp_path):
-    flag, variable = APIS[release]["settings"][key]
+@pytest.mark.parametrize("key", API["settings"])
+def test_setting_is_read_from_its_flag_variable_and_file_key(key, tmp_path):
+    flag, variable = API["settings"][key]
     samples = {
         **dict.fromkeys(("insecure", "all_protocols", "reset_admin_password", "sqs_cooldowns", "testing"), True),
         **dict.fromkeys(("shards", "shard_port_offset", "coordinators"), 7),
@@ -101,15 +107,15 @@ def test_setting_is_read_from_its_flag_variable_and_file_key(release, key, tmp_p
         assert reduce(getattr, key.split("."), settings) == value
 
 
-def test_errors_keep_their_codes_and_details(api):
-    assert list(differences(api["errors"], surface.errors())) == []
-    assert missing(api["error details"], surface.error_details()) == []
+def test_errors_keep_their_codes_and_details():
+    assert list(differences(API["errors"], surface.errors())) == []
+    assert missing(API["error details"], surface.error_details()) == []
 
 
-def test_log_events_keep_their_texts_and_fields(api):
-    assert missing(api["log events"], surface.log_events()) == []
+def test_log_events_keep_their_texts_and_fields():
+    assert missing(API["log events"], surface.log_events()) == []
 
 
-@pytest.mark.parametrize(("release", "kind"), each_of("strings"))
-def test_fixed_strings_are_still_in_the_source(release, kind):
-    assert set(APIS[release]["strings"][kind]) - surface.source_strings() == set()
+@pytest.mark.parametrize("kind", API["strings"])
+def test_fixed_strings_are_still_in_the_source(kind):
+    assert set(API["strings"][kind]) - surface.source_strings() == set()

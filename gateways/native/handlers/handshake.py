@@ -18,28 +18,9 @@ from typing import Any
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
 from plait.wire.errors import AuthenticationFailed, BadRequest, PlaitError, UnsupportedVersion
-from plait.wire.headers.dead_letters import FEATURE_ERROR
 from plait.wire.native import responses
 from plait.wire.native.features import (
-    FEATURE_ATTEMPT,
-    FEATURE_AVAILABLE,
-    FEATURE_COMPARE,
-    FEATURE_CUTS,
-    FEATURE_DECLARATIONS,
-    FEATURE_DEFINITIONS,
-    FEATURE_END_POLL,
-    FEATURE_FLOW,
-    FEATURE_ID,
-    FEATURE_IDENTITY,
-    FEATURE_LAG,
-    FEATURE_MIRROR,
-    FEATURE_NEAREST,
-    FEATURE_PAGES,
-    FEATURE_RECEIVE,
-    FEATURE_SEEK,
-    FEATURE_SEEN,
-    FEATURE_SHA_512,
-    FEATURE_WAIT,
+    BROKER_FEATURES,
     OPTION_ENTRY,
     OPTION_HEARTBEAT,
     OPTION_LEADERS,
@@ -48,7 +29,6 @@ from plait.wire.native.features import (
     VERSION_MAX,
     VERSION_MIN,
 )
-from plait.wire.native.pinning import FEATURE_PINNED
 from plait.wire.native.requests import core, users
 from replication.runtime.promise import Promise, spawn
 
@@ -106,15 +86,15 @@ def _welcome_after(session: Session, request: core.Hello, login: Awaitable[None]
 
 
 def _admit_anonymous(session: Session, client_first: object) -> None:
-    """Go on without a login, or raise if the cluster requires one. `knows_login` is False for an older SDK."""
-    # An SDK that supports logins sends the SCRAM option even without a password, but empty.
+    """Go on without a login, or raise if the cluster requires one."""
+    # A client that supports logins sends the SCRAM option even without a password, but empty.
     knows_login = client_first is not None
     try:
         session.login.skip_scram(client_first)
     except AuthenticationFailed:
         if knows_login:
             raise
-        raise BadRequest(  # an older SDK would report the unknown error code as an internal error
+        raise BadRequest(  # as docs/reference/native-protocol.md promises to such a client
             "this cluster requires authentication, which this client does not support; upgrade the client and "
             "give it a user name and password"
         ) from None
@@ -151,29 +131,7 @@ def _welcome(session: Session, request: core.Hello) -> None:
         "max_frame_bytes": session.max_frame_bytes,
         "max_record_bytes": broker.limits.max_record_bytes,
         "max_batch_bytes": broker.limits.max_batch_bytes,
-        "features": [
-            FEATURE_SEEN,
-            FEATURE_PINNED,
-            FEATURE_NEAREST,
-            FEATURE_WAIT,
-            FEATURE_SEEK,
-            FEATURE_ID,
-            FEATURE_PAGES,
-            FEATURE_ERROR,
-            FEATURE_FLOW,
-            FEATURE_END_POLL,
-            FEATURE_RECEIVE,
-            FEATURE_AVAILABLE,
-            FEATURE_DEFINITIONS,
-            FEATURE_ATTEMPT,
-            FEATURE_IDENTITY,
-            FEATURE_CUTS,
-            FEATURE_SHA_512,
-            FEATURE_DECLARATIONS,
-            FEATURE_MIRROR,
-            FEATURE_COMPARE,
-            FEATURE_LAG,
-        ],
+        "features": list(BROKER_FEATURES),
     }
     login = session.login
     if login.principal.is_external:

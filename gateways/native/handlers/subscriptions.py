@@ -53,7 +53,7 @@ def position(session: Session, request: subscriptions.Position, _: memoryview) -
     session.check_long_poll("ask")
 
     def encode(position: Position) -> list[Buffer]:
-        # A negative offset is a start position that is not resolved yet, which older clients do not understand.
+        # A negative offset is a start position that is not resolved yet, which a client must ask for.
         offsets = [
             [number, offset] for number, offset in position.offsets if offset >= 0 or session.accepts_pending
         ]

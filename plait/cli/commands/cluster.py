@@ -64,8 +64,7 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     _print_missing(report)
     _print_setup_problems(report)
     _print_archives(report)
-    if "comparison" in report:  # an older broker reports none
-        print_comparison(report["comparison"])
+    print_comparison(report["comparison"])
     for mirror in report.get("mirrors", ()):
         names = plural(mirror["names"], "name")  # how many queues and topics it copies
         lag = f"{mirror['lag']:,}" if mirror.get("is_lag_known", True) else "unknown"

@@ -105,8 +105,7 @@ def consume(
             async with topic.read(partition=reading.partition, to_end=to_end, **read_options) as reader:
                 await printer.print_all(reader)
         elif reading.shared:
-            # --passing is an alias of --ephemeral. Without either, `durable` is None and is not sent.
-            durable = False if reading.ephemeral or reading.passing else None
+            durable = False if reading.ephemeral else None  # None is not sent
             create_options = {"from_": start, "filter": read_options["filter"], "durable": durable}
             await _from_shared(topic, name, create_options, printer, follow=not to_end, ack=not no_ack)
         else:

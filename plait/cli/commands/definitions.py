@@ -19,7 +19,6 @@ from msgspec import msgpack, to_builtins
 
 from plait import Client, NotFound
 from plait.cli.common.definitions_file import DefinitionsFile, to_yaml
-from plait.cli.common.dry_run import check_supported
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import print_json, print_line
 from plait.cli.common.server import choose_server
@@ -79,7 +78,6 @@ def apply(
     report: dict[str, Any] = {}
 
     async def work(client: Client) -> None:
-        check_supported(client)
         await _add_password_hashes(client, parsed)
         payload = zlib.compress(msgpack.encode(parsed.content))
         try:
@@ -134,7 +132,6 @@ async def export(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
 
 
 async def _request(client: Client, request: Request, *payload: bytes) -> Any:
-    check_supported(client)
     answer = await client._connection.request(lambda: request, Ok, payload=payload, response_s=LONG_REQUEST_S)
     return msgpack.decode(zlib.decompress(answer.payload))
 

@@ -9,7 +9,7 @@ from typing import Any
 import trio
 from cyclopts import App
 
-from plait import BadRequest, Client, PlaitError
+from plait import Client, PlaitError
 from plait.cli.common.completers import GroupName
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit, print_json, print_table
@@ -34,7 +34,7 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     if options.json:
         print_json(found)
         return
-    overview = await _overview(client, "group", "stream")
+    overview = [*await client.overview("group"), *await client.overview("stream")]
     figures = {each["name"]: each for each in overview if each["kind"] == "group"}
     rows = {each["name"]: {**each, "lag": await _lag(client, each["name"], figures)} for each in found}
     for each in overview:
@@ -51,13 +51,6 @@ async def list_(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
         print_table([rows[name] for name in sorted(rows)], ("name", "members", "lag", "status", "topics"))
     else:
         print("no group has members; join one with: plait consume TOPIC --subscription NAME --group")
-
-
-async def _overview(client: Client, *kinds: str) -> list[dict[str, Any]]:
-    try:
-        return [row for kind in kinds for row in await client.overview(kind)]
-    except BadRequest:  # an older broker
-        return []
 
 
 async def _lag(client: Client, name: str, figures: Mapping[str, dict[str, Any]]) -> int | None:
@@ -100,7 +93,7 @@ async def describe(client: Client, subscription: GroupName, /, *, options: Optio
     print()
     rows = [{**each, "position": each["position"] if each["position"] >= 0 else None} for each in partitions]
     print_table(rows, PARTITION_COLUMNS)
-    for each in await _overview(client, "group"):
+    for each in await client.overview("group"):
         if each["name"] == subscription and (not members or each["consumers"]):
             print_stuck(each["stuck"], f"group {subscription}")
 

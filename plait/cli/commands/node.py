@@ -124,7 +124,7 @@ def _is_removed(status: dict[str, Any], node: int) -> bool:
 
 
 def _is_drained(node: dict[str, Any], status: dict[str, Any]) -> bool:
-    if "replicas_to_move" not in node:  # an older broker, or one that has yet to learn of the drain
+    if "replicas_to_move" not in node:  # the broker has yet to learn of the drain
         return node["state"] == "draining" and not node.get("leads")
     if not node["heard"] and node["node"] not in status["missing_nodes"]:  # it answered late, and may still lead
         return False

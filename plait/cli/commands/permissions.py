@@ -13,7 +13,6 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.common.exit_codes import print_error
-from plait.wire.errors import BadRequest, UnsupportedVersion
 from plait.wire.native.declaration import Request
 from plait.wire.native.requests.permissions import ChangeRights, RevokePermissions
 
@@ -183,10 +182,7 @@ async def _effects_of_groups(client: Client, user: str, patterns: Sequence[str],
 
 async def _effects_on_others(client: Client, request: Request) -> list[str]:
     """Send a request as a dry run, and return the broker's warnings about its effect on other users."""
-    try:
-        return list((await try_request(client, request))["effects"])
-    except (BadRequest, UnsupportedVersion):  # the broker is too old for this dry run
-        return []
+    return list((await try_request(client, request))["effects"])
 
 
 def _report(options: Options, user: str, permissions: Sequence[Mapping[str, Any]], effects: list[str]) -> None:

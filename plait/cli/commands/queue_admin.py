@@ -13,7 +13,7 @@ from plait import Client, Consumer, Queue
 from plait.cli.commands.browse import Idle
 from plait.cli.commands.consume import Printer
 from plait.cli.common.completers import QueueName, SubscriptionName, TargetName
-from plait.cli.common.options import DEFAULT_OPTIONS, Flag, HiddenAlias, Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
 from plait.client.queues.admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
@@ -31,7 +31,6 @@ class ClaimOptions:
     idle: Idle
     max_: Annotated[int, Parameter(name=["--max", "-n"], help="Maximum number of messages.")] = CLAIM_RECORDS
     ack: Annotated[Flag, Parameter(help="Print and acknowledge the messages instead of requeuing them.")] = False
-    take: HiddenAlias = False  # alias of --ack
 
 
 def purge(
@@ -93,18 +92,17 @@ async def run_claim(
     "subscription NAME".
     """
     _, _, name = label.partition(" ")
-    ack = flags.ack or flags.take
     async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
         # `counts=False` keeps the claim from counting as a delivery.
         claimed = await consumer.claim(idle_s=(flags.idle or 0) / 1_000, limit=flags.max_, counts=False)
         printer = Printer(max_records=None, as_json=options.json)
-        if ack:
+        if flags.ack:
             for _ in claimed:  # the consumer receives each claimed message
                 message = await anext(consumer)
                 printer.write(message)
                 message.ack_soon()
         await consumer.flush()
-    if ack:  # the printed messages are the whole output
+    if flags.ack:  # the printed messages are the whole output
         return
     emit(
         options,

@@ -222,7 +222,7 @@ async def _add_consumers(client: Client, queues: Sequence[Description]) -> None:
     """
     try:
         consumers = {row["name"]: row["consumers"] for row in await client.overview("queue")}
-    except PlaitError:  # an older broker has no overview
+    except PlaitError:  # the list is still useful without the counts
         return
     for queue in queues:
         # Every consumer attaches to all partitions, so the queue's count is also that of each partition.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import trio
 from cyclopts import Parameter
 
-from plait import BadRequest, Client, TimedOut, Unavailable
+from plait import Client, TimedOut, Unavailable
 from plait.cli.common.options import DEFAULT_OPTIONS, IN_SECONDS, Flag, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.server import choose_server
@@ -65,13 +65,13 @@ def top(
     selection, figures = Selection(text, sort, stuck), Figures()
 
     async def print_once(client: Client) -> None:
-        await _update(client, figures)
+        figures.update(await client.overview())
         if not figures.rows:  # the cached figures may predate the first queue
             await trio.sleep(CACHE_S)
-            await _update(client, figures)
+            figures.update(await client.overview())
         while figures.rows and not figures.has_rates:  # the broker caches its figures
             await trio.sleep(interval)
-            await _update(client, figures)
+            figures.update(await client.overview())
         rows = selection.apply(figures.rows)
         if options.json:
             print_json({"totals": totals(rows), "rows": rows[:limit]})
@@ -95,13 +95,6 @@ def top(
 
     is_live = sys.stdout.isatty() and os.environ.get("TERM") != "dumb" and not (once or options.json)
     return with_client(options, show_live if is_live else print_once, (signal.SIGINT, signal.SIGTERM))
-
-
-async def _update(client: Client, figures: Figures) -> None:
-    try:
-        figures.update(await client.overview())
-    except BadRequest as error:
-        raise BadRequest(f"`plait top` needs a newer broker; upgrade it. It answered: {error.message}") from None
 
 
 async def _keep_updating(client: Client, figures: Figures, screen: Screen, interval_s: float) -> None:
@@ -128,7 +121,7 @@ async def _keep_updating(client: Client, figures: Figures, screen: Screen, inter
 
 async def _try_update(client: Client, figures: Figures) -> bool:
     try:
-        await _update(client, figures)
+        figures.update(await client.overview())
     except (Unavailable, TimedOut):
         return False
     return True

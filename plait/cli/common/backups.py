@@ -23,11 +23,9 @@ from plait.common.plural import plural
 from plait.tools.backup.archive.errors import abridged
 from plait.tools.backup.archive.format import Checkpoint, format_time
 from plait.tools.backup.directory.files import FORMAT, Manifest
-from plait.tools.backup.restore.run import NOT_UPGRADED
 from plait.wire import Buffer
 from plait.wire.backup.operations import Cluster
 from plait.wire.errors import PlaitError, TimedOut, Unavailable
-from plait.wire.native.features import FEATURE_CUTS
 from plait.wire.native.requests.backup import Backup
 from plait.wire.native.responses import Ok
 
@@ -54,9 +52,6 @@ KeyFile = Annotated[str | None, Parameter(env_var="PLAIT_ARCHIVE_KEY_FILE", meta
 def cluster_of(client: Client) -> Cluster:
     """Return the interface that sends backup operations over this client's connection."""
     connection = client._connection
-    # A "cut" is a consistent snapshot of all partitions.
-    if not connection.supports(FEATURE_CUTS):
-        raise Unavailable(NOT_UPGRADED.format(advice="upgrade them"))
 
     async def send(operation: bytes) -> Buffer:
         # The operation itself is the payload.

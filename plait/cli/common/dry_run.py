@@ -12,9 +12,7 @@ from plait.cli.common.options import Flag, Options
 from plait.cli.common.output import print_json, print_table
 from plait.client.network.connection import LONG_REQUEST_S
 from plait.common.plural import plural
-from plait.wire.errors import UnsupportedVersion
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_DEFINITIONS
 from plait.wire.native.frames import encode_plain
 from plait.wire.native.requests.definitions import PreviewRequest
 from plait.wire.native.responses import Described
@@ -24,13 +22,7 @@ DryRun = Annotated[
 ]
 
 
-def check_supported(client: Client) -> None:
-    if not client._connection.supports(FEATURE_DEFINITIONS):
-        raise UnsupportedVersion("this needs a broker of version 0.3 or newer; upgrade it, or use its own CLI")
-
-
 async def long_request(client: Client, request: Request, payload: bytes) -> dict[str, Any]:
-    check_supported(client)
     answer = await client._connection.request(
         lambda: request, Described, payload=[payload], response_s=LONG_REQUEST_S
     )

@@ -8,7 +8,7 @@ from typing import Annotated
 from cyclopts import Group, Parameter
 
 from plait.cli.common.completers import SubscriptionName
-from plait.cli.common.options import HiddenAlias, parse_header
+from plait.cli.common.options import parse_header
 from plait.wire.filters import Filter
 
 READ_GROUP = Group("Reading (topics only)", sort_key=40)
@@ -67,7 +67,6 @@ class ReadFlags:
             help="Share --subscription with competing consumers, which acknowledge each message as on a queue.",
         ),
     ] = False
-    passing: HiddenAlias = False  # alias of --ephemeral
     ephemeral: Annotated[
         bool,
         Parameter(
@@ -96,7 +95,7 @@ class ReadFlags:
             raise ValueError("a subscription reads all partitions; remove --partition or --subscription")
         if (self.group or self.shared) and self.subscription is None:
             raise ValueError("--group and --shared require --subscription")
-        if (self.ephemeral or self.passing) and not self.shared:
+        if self.ephemeral and not self.shared:
             raise ValueError("--ephemeral requires --shared")
         if self.group and self.shared:
             raise ValueError("--group and --shared cannot be combined; remove one")

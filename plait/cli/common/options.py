@@ -186,5 +186,4 @@ Duration = Annotated[int | None, Parameter(converter=duration_ms, metavar="DURAT
 Size = Annotated[int | None, Parameter(converter=size_bytes, metavar="SIZE", show_default=False)]
 Pairs = Annotated[list[str] | None, Parameter(negative="", metavar="NAME=VALUE")]
 Flag = Annotated[bool, Parameter(negative="")]
-HiddenAlias = Annotated[bool, Parameter(negative="", show=False)]
 Time = Annotated[int, Parameter(converter=time_ms, metavar="TIME", show_default=False)]

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 
 import trio
 
-from plait import BadRequest, Client, Unavailable
+from plait import Client, Unavailable
 from plait.cli.common.output import print_line
 
 QUORUM_CHECK_S = 2.0
@@ -37,7 +36,6 @@ async def require_quorum(client: Client, name: str) -> None:
     with trio.move_on_after(QUORUM_CHECK_S):
         await client.describe(name)
         return
-    with suppress(BadRequest):  # an older broker
-        for each in await client.diagnose(name):
-            if each["code"] == "no_quorum":
-                raise Unavailable(f"{name} is stuck. {each['message']} {each['advice']}")
+    for each in await client.diagnose(name):
+        if each["code"] == "no_quorum":
+            raise Unavailable(f"{name} is stuck. {each['message']} {each['advice']}")

@@ -246,9 +246,6 @@ class Leased(Received):
         """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
         self._settled = lost_settlement(self.lease, self._record.offset, "ack")
 
-    settle_elsewhere = reserve_settlement  # compatibility alias
-    came_back = mark_requeued  # compatibility alias
-
     async def _settle(self, action: str, delay_s: Duration = 0, *, up_to: bool = False, error: str = "") -> None:
         self.lease.tracker.check_usable()
         before = self._settled

@@ -47,10 +47,11 @@ from plait.wire.errors import (
     TimedOut,
     TlsFailed,
     Unavailable,
+    UnsupportedVersion,
     cause_of,
 )
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_DECLARATIONS, FEATURE_END_POLL, OPTION_RACK
+from plait.wire.native.features import FEATURES_OF_0_5, OPTION_RACK
 from plait.wire.native.requests.core import EndPoll, Ping
 from plait.wire.native.requests.users import RenewToken
 from plait.wire.native.responses import NEARER_HOST, ConsumerGone, Deliver, Described, Ok, Welcome, read_result
@@ -286,7 +287,7 @@ class Connection:
         """End a long poll whose response is no longer needed, so that it does not use up the broker's limit."""
         if request is None or self._core is None:
             return
-        if self._core.is_polling(request) and self.supports(FEATURE_END_POLL):
+        if self._core.is_polling(request):
             self.post(EndPoll(request.correlation), ignore_reply)
 
     def before_write(self, collect: Callable[[], None]) -> None:
@@ -554,6 +555,11 @@ class Connection:
                         await stream.send(core.outgoing() or b"")
         if exchange is not None:
             exchange.finish()
+        if not all(map(core.welcome.has, FEATURES_OF_0_5)):
+            raise UnsupportedVersion(
+                f"The broker at {address[0]}:{address[1]} is older than version 0.5.0. Upgrade it, or use the SDK "
+                "and CLI of its own release."
+            )
         if self._failover.is_trying_nearer and core.welcome.cluster_id != self._last_cluster_id:
             raise Unavailable(f"The broker at {address[0]}:{address[1]} belongs to another cluster.")
         self._last_cluster_id = core.welcome.cluster_id
@@ -720,8 +726,7 @@ class Connection:
         up.resolve(None)
         for listener in list(self.listeners):
             listener.on_connect()
-        if self.supports(FEATURE_DECLARATIONS):
-            self.declarations.start_sending()
+        self.declarations.start_sending()
 
     def _on_disconnect(self, core: ConnectionCore[Callback]) -> None:
         self._core = None

@@ -8,8 +8,7 @@ import anyio
 
 from plait.client.network.connection import Connection
 from plait.wire.errors import NotFound
-from plait.wire.native.features import FEATURE_ID
-from plait.wire.native.pinning import FEATURE_PINNED, PinnedName
+from plait.wire.native.pinning import PinnedName
 from plait.wire.native.requests.core import Describe, Locate
 from plait.wire.native.responses import Described, Located
 
@@ -22,19 +21,14 @@ class PinnedTopic:
         self._connection = connection
         self._pinned: PinnedName | None = None
         self.unavailable: frozenset[int] = frozenset()
-        """The partitions whose nodes were down at the last `refresh`, if the broker has pending starts."""
+        """The partitions whose nodes were down at the last `refresh`."""
         self.clock_offset_ms = 0.0
         """The broker's Unix time minus the event loop's time. Known while a partition is unavailable."""
 
     @property
     def wire_name(self) -> str:
-        """The topic name for a request, with its ids if the connected broker accepts them. Do not cache it."""
-        welcome, pinned = self._connection.welcome, self._pinned
-        if pinned is None or welcome is None:
-            return self.name
-        # An older broker finds no topic under a pinned name, which is correct if it belongs to another cluster.
-        send_pinned = welcome.has(FEATURE_PINNED) or welcome.cluster_id != pinned.cluster_id
-        return pinned.encode() if send_pinned else self.name
+        """The topic name for a request, with its ids once they are known. Do not cache it."""
+        return self.name if self._pinned is None else self._pinned.encode()
 
     async def refresh(self) -> int:
         """Fetch the partition count. Raises NotFound if the original topic was deleted or recreated."""
@@ -43,7 +37,7 @@ class PinnedTopic:
         def describe() -> Describe:
             nonlocal cluster_id
             cluster_id = self._connection.cluster_id
-            return Describe(self.name, self._connection.supports(FEATURE_ID))
+            return Describe(self.name, known=True)
 
         found = (await self._connection.request(describe, Described)).description
         current = PinnedName(self.name, cluster_id, found["id"])
@@ -70,5 +64,5 @@ async def current_partition_count(connection: Connection, name: str, known: int)
 
 async def look_up(connection: Connection, name: str) -> dict[str, Any]:
     """Describe a topic or queue without waiting for its partitions' leaders. Raises PlaitError."""
-    found = await connection.request(lambda: Describe(name, connection.supports(FEATURE_ID)), Described)
+    found = await connection.request(lambda: Describe(name, known=True), Described)
     return found.description

@@ -44,7 +44,6 @@ from plait.wire.batch.header import transactional
 from plait.wire.batch.priority import PreparedHeaders, PriorityBatchBuilder
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, RecordTooLarge
 from plait.wire.headers.delivery import DEDUP
-from plait.wire.native.features import FEATURE_WAIT
 from plait.wire.native.requests.core import NewProducer, Publish
 from plait.wire.native.responses import Ok, ProducerCreated, Published, read_result
 from plait.wire.partitioning import partition_for_key, partitioning_key
@@ -471,7 +470,7 @@ class Accumulator:
     def _post(self, buffer: PartitionBuffer, batch: Batch, now_s: float) -> None:
         via = buffer.via
         via.post(
-            Publish(self.name, buffer.partition, _wait_ms(via, batch.deadline_s - now_s)),
+            Publish(self.name, buffer.partition, _wait_ms(batch.deadline_s - now_s)),
             partial(self._on_response, buffer, batch, via),
             (batch.data,),
         )
@@ -678,11 +677,10 @@ class Accumulator:
             )
 
 
-def _wait_ms(via: Connection, deadline_in_s: float) -> int:
+def _wait_ms(deadline_in_s: float) -> int:
     """Return how long the broker may hold a batch under backpressure, or -1 for the broker's default."""
     left_s = deadline_in_s * WAIT_SHARE
-    is_within_limit = left_s < WAIT_S_MAX
-    if not via.supports(FEATURE_WAIT) or not is_within_limit:
+    if left_s >= WAIT_S_MAX:
         return -1
     return max(0, int(left_s * 1_000))
 

@@ -1,7 +1,7 @@
 """Queue administration requests: delete, purge, redrive and claim.
 
 A retry must never delete more than the first attempt would have. So a delete or purge names the queue's id, and a
-purge also names the offsets to stop at. With a broker that cannot check ids, a lost response is not retried.
+purge also names the offsets to stop at.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import Any, Literal
 from plait.client.destination import Description
 from plait.client.network.connection import Connection
 from plait.client.network.metadata import look_up
-from plait.wire.errors import NotFound, SettingInvalid, Unavailable, partial_purge_error
-from plait.wire.native.features import CLAIM_RANGES_MAX, FEATURE_ID, FEATURE_PAGES
+from plait.wire.errors import NotFound, SettingInvalid, partial_purge_error
+from plait.wire.native.features import CLAIM_RANGES_MAX
 from plait.wire.native.requests.core import Delete, ListNames
 from plait.wire.native.requests.queue_admin import Claim, Overview, Purge, Redrive, Redrives
 from plait.wire.native.responses import Described, Empty, Listed
@@ -26,8 +26,6 @@ CLAIM_RECORDS = 100
 """Default maximum number of messages that one `Consumer.claim` takes over."""
 REDRIVE_POLL_S = 0.1
 """Polling interval while waiting for a redrive."""
-_UNPAGED = -1
-"""As `after_id`, this leaves the cursor out of a `ListNames` request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,35 +44,19 @@ class RedriveStatus:
     """Why the redrive is blocked, or "" if it is not."""
 
 
-Redriven = RedriveStatus  # compatibility alias
-
-
 async def delete(connection: Connection, name: str) -> None:
     """Delete a topic or queue by id, so that a retry cannot delete a newer one with the same name."""
-    if not connection.supports(FEATURE_ID):  # an older broker deletes by name, so a retry is unsafe
-        await connection.request(lambda: Delete(name), Empty, idempotent=False)
-        return
     description = await look_up(connection, name)
     with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
-        await connection.request(lambda: Delete(name, _topic_id(connection, description)), Empty)
+        await connection.request(lambda: Delete(name, description["id"]), Empty)
 
 
 async def list_descriptions(connection: Connection, kind: str) -> list[dict[str, Any]]:
     """List the topics or queues page by page, because a long list does not fit in one frame."""
     by_name: dict[str, dict[str, Any]] = {}
     after_id = 0
-
-    def build_request() -> ListNames:
-        # This runs for each attempt, and a retry may reach a broker of another version.
-        nonlocal after_id
-        if not connection.supports(FEATURE_PAGES):  # an older broker sends all at once
-            after_id = _UNPAGED
-        return ListNames(kind, after_id)
-
     while True:
-        items = (await connection.request(build_request, Listed)).items
-        if after_id == _UNPAGED:
-            return items
+        items = (await connection.request(partial(ListNames, kind, after_id), Listed)).items
         if not items:
             return list(by_name.values())
         by_name |= {item["name"]: item for item in items}  # a name that was recreated meanwhile comes twice
@@ -91,19 +73,6 @@ async def read_overview(connection: Connection, kind: str) -> list[dict[str, Any
         offset += len(page["rows"])
         if not page["more"]:
             return list(rows.values())
-
-
-def _topic_id(connection: Connection, description: Mapping[str, Any]) -> int:
-    """Return the id from the DESCRIBE result. Raises Unavailable if the broker cannot check ids.
-
-    This is called for each attempt of a request, because a retry may reach a broker of an older version.
-    """
-    if not connection.supports(FEATURE_ID):
-        raise Unavailable(
-            "The client reconnected to a broker of an older version, which cannot detect whether "
-            f"{description['name']!r} was recreated; nothing was done. Try again."
-        )
-    return int(description["id"])
 
 
 async def begin_redrive(
@@ -148,13 +117,9 @@ async def purge(connection: Connection, queue: Description, leased: bool) -> int
     """
     ends = ((partition["partition"], partition["end"]) for partition in queue.details["partitions_detail"])
     end_offsets = [(number, end) for number, end in ends if number not in queue.unavailable]
-    supports_ids = connection.supports(FEATURE_ID)
-
-    def build_request() -> Purge:
-        topic_id = _topic_id(connection, queue.details) if supports_ids else 0  # with 0, no id is checked
-        return Purge(queue.name, end_offsets, leased, topic_id)
-
-    response = await connection.request(build_request, Described, idempotent=supports_ids)
+    response = await connection.request(
+        lambda: Purge(queue.name, end_offsets, leased, queue.details["id"]), Described
+    )
     records = int(response.description["records"])
     left_out = queue.unavailable
     if left_out:

@@ -160,10 +160,6 @@ class Trace:
     """Acks before this time may be missing from `events`. The broker discards them sooner than other events."""
 
 
-Held = PendingRange  # compatibility alias
-Peeked = PeekedMessage  # compatibility alias
-
-
 class Browsable:
     """Read-only inspection methods of queues and shared subscriptions."""
 

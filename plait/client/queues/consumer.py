@@ -9,8 +9,8 @@ These terms are used below:
 - A "lease" is the right to delivered messages for a limited time. To "settle" is to ack, nack or reject.
 - A "run" is a range of consecutive records that arrived under one lease. Messages pass from `_runs` through
   `current` to `_ready` as they are decoded.
-- A message is "seen" once the application has received it. A broker with FEATURE_SEEN can requeue unseen messages
-  without counting a delivery.
+- A message is "seen" once the application has received it. The broker can requeue unseen messages without
+  counting a delivery.
 - A "probe" is an empty delivery, with which the broker asks after a lease timeout whether the application still
   reads.
 """
@@ -43,9 +43,7 @@ from plait.client.runtime.future import Future
 from plait.common.plural import plural
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.errors import InUse, LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
-from plait.wire.headers.dead_letters import FEATURE_ERROR
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_SEEN
 from plait.wire.native.requests.core import Cancel, Consume, Ping, Settle
 from plait.wire.native.responses import Deliver, Ok, Settled, read_result
 
@@ -246,7 +244,7 @@ class Attachment:
         self._release_prefetched()
 
     def _release_prefetched(self) -> None:
-        if self._attached and not self.closed and self.connection.supports(FEATURE_SEEN):
+        if self._attached and not self.closed:
             self._flow.pause()
             for message in self._take_current():
                 self.release(message.lease, message.offset)
@@ -302,7 +300,7 @@ class Attachment:
                 self._close()
                 return
             self._attached = True
-            options = {**self.options, "probe": True} if self.connection.supports(FEATURE_SEEN) else self.options
+            options = {**self.options, "probe": True}
             self.connection.post(
                 Consume(self.tag, self.queue, self._subscription, self.prefetch, self.lease_ms, options),
                 self._on_consume_response,
@@ -405,7 +403,7 @@ class Attachment:
                         settlement.action,
                         settlement.span_ms,
                         [(lease_id, first, last) for lease_id, first, last in ranges],
-                        settlement.error if settlement.error and self.connection.supports(FEATURE_ERROR) else "",
+                        settlement.error or "",
                     ),
                     partial(self._on_settle_response, settlement),
                 )
@@ -447,8 +445,7 @@ class Attachment:
         if not self.closed:
             self._awake_s = awake_s
             # This also runs while the connection is down, when nothing can be released.
-            may_release = self.connection.up and self.connection.supports(FEATURE_SEEN)
-            if may_release and not self._auto_extend and not self.has_claimed:
+            if self.connection.up and not self._auto_extend and not self.has_claimed:
                 half_lease_s = self.lease_ms / 1000 / 2
                 self._release_unseen(awake_s + half_lease_s)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
@@ -475,8 +472,8 @@ class Attachment:
             self._flow.pause()  # otherwise the broker could deliver them here again at once
 
     def release(self, lease: Lease, offset: int) -> None:
-        """Requeue a record without raising its delivery count. Older brokers get an ordinary nack instead."""
-        self.tracker.settle(lease, offset, "release" if self.connection.supports(FEATURE_SEEN) else "return")
+        """Requeue a record without raising its delivery count."""
+        self.tracker.settle(lease, offset, "release")
 
     def _check_awake(self, late_s: float) -> None:
         """Call `_tick`, but only after a ping if this timer fired after `late_s`.
@@ -545,7 +542,7 @@ class Attachment:
         self.drop_runs()
         # If the application raised while it held several messages, any of them may be the poison message.
         is_culprit_unknown = self.failed and self.tracker.open_records > 1
-        if not self.connection.supports(FEATURE_SEEN) or is_culprit_unknown:
+        if is_culprit_unknown:
             return Cancel(self.tag)
         return Cancel(self.tag, [(partition, *last) for partition, last in sorted(self._seen.items())])
 

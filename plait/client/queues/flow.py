@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from plait.client.network.connection import Connection
 from plait.wire.errors import SettingInvalid
-from plait.wire.native.features import FEATURE_FLOW
 from plait.wire.native.requests.core import Flow
 
 PREFETCH_BYTES = 32 << 20
@@ -44,7 +43,7 @@ class FlowControl:
 
     def _throttle(self, throttled: bool) -> None:
         self._throttled = throttled
-        if self._connection.up and self._connection.supports(FEATURE_FLOW):
+        if self._connection.up:
             # FLOW fails only for a consumer that has ended, which is reported separately.
             self._connection.post(Flow(self._tag, throttled), lambda _: None)
 

@@ -37,7 +37,6 @@ class Queue(Destination, Browsable, Receivable):
     """A work queue: each message goes to one consumer and is removed when acknowledged. See `Client.queue`."""
 
     group_by_priority = True  # a published batch may be reordered by priority
-    arranged = group_by_priority  # compatibility alias
 
     def __init__(self, client: DestinationClient, description: Description, replies: Replies) -> None:
         super().__init__(client, description)
@@ -172,8 +171,6 @@ class Queue(Destination, Browsable, Receivable):
     async def redrive_status(self) -> RedriveStatus:
         """Return the progress of this queue's latest redrive."""
         return await redrive_status(self._connection, self.name, stop=False)
-
-    redriven = redrive_status  # compatibility alias
 
     async def stop_redrive(self) -> RedriveStatus:
         """Stop moving dead letters out of this queue. Messages already sent still reach their target queue."""

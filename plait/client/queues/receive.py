@@ -16,8 +16,7 @@ from plait.client.runtime.backoff import JitteredBackoff
 from plait.client.runtime.durations import Duration, seconds
 from plait.client.runtime.future import Future
 from plait.wire.batch import Record, iterate_run
-from plait.wire.errors import BadRequest, PlaitError, SettingInvalid, UnsupportedVersion
-from plait.wire.native.features import FEATURE_RECEIVE
+from plait.wire.errors import BadRequest, PlaitError, SettingInvalid
 from plait.wire.native.fields import I31_MAX, NAME, U31, U63, text
 from plait.wire.native.pinning import PinnedName
 from plait.wire.native.requests.receive import (
@@ -104,8 +103,6 @@ class ReceivedMessage(Received):
         was_free, self._in_transaction = not self._in_transaction, True
         return was_free
 
-    settle_elsewhere = reserve_settlement  # compatibility alias
-
     def mark_requeued(self) -> None:
         """Do nothing after an aborted transaction, because the broker reports the lost lease."""
 
@@ -137,7 +134,7 @@ class Receivable:
         try:
             response = await self._long_poll(request_id, min(max_messages, I31_MAX), lease_ms, wait_ms)
         except BaseException:
-            if connection.up and connection.supports(FEATURE_RECEIVE):
+            if connection.up:
                 connection.post(CancelReceive(self.name, request_id), ignore_reply)
             raise
         return self._messages(response)
@@ -175,8 +172,6 @@ class Receivable:
         refusal: PlaitError | None = None
         while True:
             await connection.wait_until_up(min(connection.deadline_s, deadline_s - anyio.current_time()))
-            if not connection.supports(FEATURE_RECEIVE):
-                raise UnsupportedVersion("This broker does not support `receive`. Upgrade it, or use `consume`.")
             wait_ms = max(0, round((until_s - anyio.current_time()) * 1000))
             request = Receive(self.name, self._subscription, request_id, attempt, max_messages, lease_ms, wait_ms)
             future: Future[Reply] = Future()

@@ -23,7 +23,6 @@ from plait.wire.batch.header import LENGTH_END
 from plait.wire.errors import OffsetOutOfRange, PlaitError
 from plait.wire.filters import Filter
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_NEAREST
 from plait.wire.native.fields import I63_MAX
 from plait.wire.native.requests.core import Fetch, Locate
 from plait.wire.native.requests.subscriptions import FetchMatching
@@ -163,7 +162,7 @@ class Fetcher:
         """Build the next request: LOCATE while the start is unresolved, and then FETCH."""
         if self._unresolved_start is not None:
             return Locate(self._topic.wire_name, self.partition, self._unresolved_start)
-        nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
+        nearest = self._reader.nearest
         arguments = self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, nearest
         record_filter = self._reader.filter
         if record_filter is not None:

@@ -246,10 +246,6 @@ class Reader:
         """
         return True
 
-    def gave(self, message: Received) -> bool:
-        """Compatibility alias of `mark_delivered`."""
-        return self.mark_delivered(message)
-
     def __aiter__(self) -> Reader:
         return self
 

@@ -11,10 +11,8 @@ from typing import Protocol
 from plait.client.network.connection import Connection, Reply
 from plait.client.network.metadata import PinnedTopic
 from plait.client.runtime.backoff import JitteredBackoff
-from plait.wire.native.features import FEATURE_SEEK
-from plait.wire.native.requests.core import Committed
 from plait.wire.native.requests.subscriptions import Position
-from plait.wire.native.responses import Ok, Positioned, Positions, read_result
+from plait.wire.native.responses import Ok, Positioned, read_result
 
 SEEK_WAIT_MS = 60_000
 """Long-poll timeout of a POSITION request."""
@@ -49,9 +47,6 @@ class SeekWatcher:
         """Fetch committed offsets and pending starts, and watch for seeks, which `corrected` applies to them."""
         connection = self._connection
         self._moved.clear()
-        if not connection.supports(FEATURE_SEEK):
-            committed = await connection.request(lambda: Committed(self._name, self._topic.wire_name), Positions)
-            return dict(committed.positions)
         response = await connection.request(
             lambda: Position(self._name, self._topic.wire_name, EPOCH_UNKNOWN, 0), Positioned
         )
@@ -83,10 +78,9 @@ class SeekWatcher:
     def _poll(self) -> None:
         if self._in_flight or self._closed or not self._connection.ready:
             return
-        if self._connection.supports(FEATURE_SEEK):
-            self._in_flight = True
-            self._request = Position(self._name, self._topic.wire_name, self.seek_epoch, SEEK_WAIT_MS)
-            self._connection.post(self._request, self._on_response)
+        self._in_flight = True
+        self._request = Position(self._name, self._topic.wire_name, self.seek_epoch, SEEK_WAIT_MS)
+        self._connection.post(self._request, self._on_response)
 
     def _on_response(self, reply: Reply) -> None:
         self._in_flight = False

@@ -15,8 +15,7 @@ from plait.client.settings import Named, plain_settings, warn_if_missing
 from plait.client.topics.reader import Position, encode_position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
-from plait.wire.native.features import FEATURE_AVAILABLE
-from plait.wire.native.requests.core import Subscriptions, SubscriptionsAvailable
+from plait.wire.native.requests.core import SubscriptionsAvailable
 from plait.wire.native.requests.subscriptions import ChangeSubscription, Seek, Subscribe, Unsubscribe
 from plait.wire.native.responses import Described, Empty, Listed, Positions
 
@@ -162,13 +161,7 @@ class SubscriptionAdmin:
 
         The figures leave out partitions that have no leader, which an entry lists under `unavailable`.
         """
-
-        def build_request() -> Subscriptions | SubscriptionsAvailable:
-            if self._connection.supports(FEATURE_AVAILABLE):
-                return SubscriptionsAvailable(self.name)
-            return Subscriptions(self.name)
-
-        return (await self._connection.request(build_request, Listed)).items
+        return (await self._connection.request(lambda: SubscriptionsAvailable(self.name), Listed)).items
 
     async def delete_subscription(self, name: str, *, kind: SubscriptionKind | None = None) -> None:
         """Delete a subscription and its offsets. Its consumers are notified.

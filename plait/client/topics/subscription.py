@@ -87,8 +87,6 @@ class Subscription(Reader):
         """Whether auto-commit is enabled."""
         return self._auto_commit_s is not None
 
-    commits_by_itself = auto_commits  # compatibility alias
-
     def uncommitted(self) -> list[Commit | MemberCommit]:
         """Build the requests that `commit` would send, for use in a transaction."""
         self._mark_processed()
@@ -112,7 +110,7 @@ class Subscription(Reader):
         }
 
     async def _lag(self, partition: int, offset: int) -> int:
-        if not self._connection.supports(FEATURE_LAG):  # a node that is not upgraded yet
+        if not self._connection.supports(FEATURE_LAG):  # a broker of 0.5.0
             located = await locate(self._connection, self._topic, partition, "end")
             return max(0, located.end - max(offset, located.start))
         counted = await self._connection.request(lambda: Lag(self._topic.wire_name, partition, offset), Counted)
@@ -177,8 +175,6 @@ class Subscription(Reader):
                 self._resume_at(partition, offset)
             else:
                 self._seek_watcher.moved(partition, offset)
-
-    was_sought = on_seek  # compatibility alias
 
     def __aiter__(self) -> Subscription:
         return self

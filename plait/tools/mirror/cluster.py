@@ -19,10 +19,9 @@ from plait.config.paths import expand_home
 from plait.tools.mirror.endpoint import Endpoint, ProtocolName
 from plait.wire import Buffer
 from plait.wire.backup.operations import Cluster, Operation
-from plait.wire.errors import BadRequest, UnsupportedVersion
+from plait.wire.errors import BadRequest
 from plait.wire.mirror.operations import DescribeSite, ListMirrors
 from plait.wire.mirror.registry import NAMES_MAX, Mirrored
-from plait.wire.native.features import FEATURE_MIRROR
 from plait.wire.native.requests.definitions import ImportDefinitions
 from plait.wire.native.requests.mirrors import Mirror
 from plait.wire.native.responses import Described, Ok
@@ -38,8 +37,6 @@ class PlaitCluster:
 
     def __init__(self, client: Client, address: str, login_and_tls: dict[str, Any]) -> None:
         self._connection = client._connection
-        if not self._connection.supports(FEATURE_MIRROR):
-            raise UnsupportedVersion("this broker has no mirrors; upgrade all nodes to version 0.4")
         self.namespace = self._connection.namespace
         self.on_interrupt: Callable[[PlaitCluster], None] | None = None
         """Runs in a thread before a signal or a timeout ends the process."""

@@ -14,9 +14,8 @@ from fnmatch import fnmatchcase
 
 from plait.tools.mirror.cluster import PlaitCluster
 from plait.tools.mirror.endpoint import Endpoint, parse_endpoint
-from plait.wire.errors import BadRequest, NotFound, UnsupportedVersion
+from plait.wire.errors import BadRequest, NotFound
 from plait.wire.mirror.operations import (
-    PROTOCOL_VERSION,
     DescribeSite,
     Inspect,
     ListLocal,
@@ -87,8 +86,6 @@ class Context:
         self.gateway = replace(gateway, path=gateway.path or job.other.path)
         self.site = plait.run(DescribeSite(gateway.user))
         """Plait's ports, limits and virtual hosts."""
-        if self.site.protocol_version < PROTOCOL_VERSION:
-            raise UnsupportedVersion("this node cannot say what it will keep; upgrade all nodes to version 0.5")
         if plait.namespace and gateway.protocol == "amqp":
             # AMQP selects a namespace by its virtual host, which is the path of the URL.
             hosts = {namespace: name for name, namespace in self.site.virtual_hosts.items()}

@@ -36,8 +36,6 @@ WORD_BYTES_MAX = QUALIFIED_NAME_BYTES_MAX
 """Maximum size of a field in an earlier event, before percent-encoding."""
 ERROR_BYTES_MAX = 2_048
 """Maximum size of the error text of a reject, in UTF-8."""
-FEATURE_ERROR = "error"
-"""Broker feature: SETTLE accepts the `error` text of a reject."""
 _OMITTED = " [...] "
 
 Headers = Sequence[tuple[str, bytes | None]]

@@ -35,7 +35,7 @@ RECORDS_MAX = 2_000
 GROUPS_MAX = 2_000
 """The most consumer groups in one `NoteGroups`."""
 PROTOCOL_VERSION = 2
-"""Version 1, in Plait 0.4, cannot tell a mirror whether Plait will keep what it copies."""
+"""Sent in `Site`, because the mirror of 0.5.0 refuses a node that reports a lower one."""
 CLUSTER_HEADER = "x-plait-cluster-id"
 """In the SQS gateway's response to ListQueues."""
 CONNECTION_PREFIX = "plait-mirror-"

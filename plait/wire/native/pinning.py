@@ -11,8 +11,6 @@ from typing import NamedTuple
 
 from plait.wire.errors import NotFound
 
-FEATURE_PINNED = "pinned"
-"""Broker feature: accepts `name@cluster_id:topic_id` names, for which FETCH also returns the partition count."""
 _PINNED = re.compile(r"(.+)@([0-9a-f]{16}):([0-9]{1,19})", re.DOTALL)
 """Matches only real cluster ids, so that `user@host:5672` is an ordinary name. No topic's name may match."""
 

@@ -17,10 +17,7 @@ from plait.wire.headers import dead_letters as deaths
 from plait.wire.headers import delivery
 from tests.compat import surface
 
-INTERNAL = {
-    *("arranged", "came_back", "commits_by_itself", "committed", "failed", "gave", "holds", "lease", "lost"),
-    *("reconcile", "settle_elsewhere", "uncommitted", "was_sought"),
-}
+INTERNAL = {"committed", "failed", "holds", "lease", "lost", "reconcile", "uncommitted"}
 """Undocumented members through which the SDK's classes call each other."""
 CONSTRUCTED_BY_USERS = ("connect", "Message", "Filter", "PlaitError")
 

@@ -14,9 +14,9 @@ async def arrived(queue: plait.Queue, count: int) -> None:
             await anyio.sleep(0.02)
 
 
-async def over(queue: plait.Queue) -> plait.Redriven:
+async def over(queue: plait.Queue) -> plait.RedriveStatus:
     """Wait until a redrive is over."""
     with anyio.fail_after(60):
-        while (found := await queue.redriven()).state == "running":  # noqa: ASYNC110 - nothing would set an event
+        while (found := await queue.redrive_status()).state == "running":  # noqa: ASYNC110 - nothing would set an event
             await anyio.sleep(0.02)
     return found

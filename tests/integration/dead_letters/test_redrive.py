@@ -26,10 +26,10 @@ async def kill(queue: plait.Queue, count: int) -> None:
         await consumer.flush()
 
 
-async def under_way(queue: plait.Queue) -> plait.Redriven:
+async def under_way(queue: plait.Queue) -> plait.RedriveStatus:
     """Wait until a redrive is blocked by a full target."""
     with anyio.fail_after(20):
-        while not (found := await queue.redriven()).problem:  # noqa: ASYNC110 - nothing would set an event
+        while not (found := await queue.redrive_status()).problem:  # noqa: ASYNC110 - nothing would set an event
             await anyio.sleep(0.02)
     return found
 
@@ -75,7 +75,7 @@ async def test_redrive_does_not_fall_back_to_an_earlier_source_queue(plait_broke
 async def test_redrive_returns_messages_to_their_source_queues(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead, one, other = await two_with_dead_letters(client)
-        assert (await dead.redriven()).state == "none"
+        assert (await dead.redrive_status()).state == "none"
         found = await dead.redrive()
         assert (found.state, found.moved, found.waiting) == ("done", 4, {})
         assert found.stayed == {"no dead letter": 1}
@@ -165,7 +165,7 @@ async def test_redrive_waits_for_a_full_target(plait_broker: PlaitBroker) -> Non
         found = await dead.redrive(wait=False)
         with anyio.fail_after(20):
             while not found.problem:
-                found = await dead.redriven()
+                found = await dead.redrive_status()
         assert found.waiting == {"small": 1}
         assert "small" in found.problem
         with pytest.raises(plait.InUse):
@@ -174,7 +174,7 @@ async def test_redrive_waits_for_a_full_target(plait_broker: PlaitBroker) -> Non
         assert await take(queue, 2) == [b"2", b"1"]
         with anyio.fail_after(20):
             while found.waiting:  # the target can deliver the message before the source records its move
-                found = await dead.redriven()
+                found = await dead.redrive_status()
         assert (found.moved, (await dead.backlog()).records) == (1, 0)
 
 

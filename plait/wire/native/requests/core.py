@@ -78,7 +78,7 @@ class Describe(Request):
 
     name: str
     known: bool = False
-    """Use only locally known statistics, as LIST does, without waiting for other nodes. Requires FEATURE_ID."""
+    """Use only locally known statistics, as LIST does, without waiting for other nodes."""
 
 
 @request(19, "DESCRIBE_AVAILABLE", read_only=True)
@@ -95,7 +95,7 @@ class Delete(Request):
     name: str
     topic_id: Annotated[int, U63] = 0
     """The expected id from DESCRIBE, which protects a topic recreated under the same name. Use 0 to skip the
-    check. Other values require FEATURE_ID.
+    check.
     """
 
 
@@ -105,7 +105,7 @@ class ListNames(Request):
 
     kind: Annotated[str, choice("topic", "queue", "")]
     after_id: Annotated[int, U63] = -1
-    """Return only the next page of those with a higher id, or all if -1. Other values require FEATURE_PAGES."""
+    """Return only the next page of those with a higher id, or all if -1."""
 
 
 @request(14, "STATUS", read_only=True)
@@ -182,7 +182,7 @@ class Publish(Request):
     partition: Annotated[int, integer(-1, I31_MAX)]
     """The partition, or -1 to let the broker choose."""
     wait_ms: Annotated[int, U31] = -1
-    """Maximum wait under backpressure, or -1 for the broker's limit. Other values require FEATURE_WAIT."""
+    """Maximum wait under backpressure, or -1 for the broker's limit."""
 
 
 @request(22, "FETCH", read_only=True, long_poll=True, last_optional=True)
@@ -195,7 +195,7 @@ class Fetch(Request):
     max_bytes: Annotated[int, U31]
     wait_ms: Annotated[int, U31]
     nearest: bool = False
-    """Allow the broker to read from its own replica even if that is a follower. Requires FEATURE_NEAREST."""
+    """Allow the broker to read from its own replica even if that is a follower."""
 
 
 @request(23, "LOCATE", read_only=True)
@@ -225,7 +225,7 @@ class Commit(Request):
     positions: Annotated[Sequence[tuple[int, int]], POSITIONS]
     sought: Annotated[int, U63] = -1
     """Identifies the last offset reset (seek) that the reader saw, from POSITION. The commit is rejected after a
-    newer seek. Use -1 to skip the check. Other values require FEATURE_SEEK.
+    newer seek. Use -1 to skip the check.
     """
 
 
@@ -265,12 +265,12 @@ class Settle(Request):
     """The redelivery delay for "return", or the lease duration from now for "extend"."""
     ranges: Annotated[Sequence[tuple[int, int, int]], LEASED]
     error: Annotated[str, text(ERROR_BYTES_MAX)] = ""
-    """For "reject", the text to record on the dead letters. Requires FEATURE_ERROR."""
+    """For "reject", the text to record on the dead letters."""
 
 
 @request(37, "END_POLL")
 class EndPoll(Request):
-    """Fail a waiting long poll with `closed`, if it still waits. Requires FEATURE_END_POLL."""
+    """Fail a waiting long poll with `closed`, if it still waits."""
 
     poll: Annotated[int, CORRELATION]
     """The long poll's correlation id."""
@@ -278,7 +278,7 @@ class EndPoll(Request):
 
 @request(36, "FLOW")
 class Flow(Request):
-    """Pause or resume delivery to a consumer. Requires FEATURE_FLOW."""
+    """Pause or resume delivery to a consumer."""
 
     tag: Annotated[int, TAG]
     throttled: bool

@@ -45,7 +45,7 @@ class ExportDefinitions(Request):
 class NoteDeclaration(Request):
     """After a reconnect, repeat which settings of a queue, topic or subscription the client has declared.
 
-    `plait apply` guards those settings against changes. Requires FEATURE_DECLARATIONS.
+    `plait apply` guards those settings against changes.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Pull receive requests: RECEIVE, CANCEL_RECEIVE and SETTLE_RECEIVED. They require FEATURE_RECEIVE."""
+"""Pull receive requests: RECEIVE, CANCEL_RECEIVE and SETTLE_RECEIVED."""
 
 import re
 from collections.abc import Mapping, Sequence

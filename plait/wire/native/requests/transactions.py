@@ -26,8 +26,7 @@ class BeginTransaction(Request):
     attempt: Annotated[int, U63] = 0
     """Lets the broker refuse a late request, which would abort the same client's newer transaction.
 
-    The high bits identify the client, and the low 32 count its BEGIN_TRANSACTION requests. 0 skips the check. Any
-    other value requires FEATURE_ATTEMPT.
+    The high bits identify the client, and the low 32 count its BEGIN_TRANSACTION requests. 0 skips the check.
     """
 
 

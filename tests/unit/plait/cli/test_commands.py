@@ -74,7 +74,6 @@ def test_serve_fast_path_has_help(capsys: pytest.CaptureFixture[str]) -> None:
         ["queue", "create", "x", "--lease", "5s", "--setting", "lease_ms=6s"],
         ["queue", "redrive", "x", "--status", "--stop"],
         ["queue", "redrive", "x", "--status", "--to", "y"],
-        ["consume", "x", "--subscription", "s", "--passing"],
         ["consume", "x", "--subscription", "s", "--ephemeral"],
         ["consume", "x", "--max", "0"],
         ["consume", "x", "--from", "yesterday"],

@@ -19,16 +19,18 @@ from plait.wire import Buffer
 from plait.wire.batch import RecordRun, assign, decompress_body, positions, read_header, run_of
 from plait.wire.errors import NotFound, NotLeader, PlaitError, SequenceOutOfOrder
 from plait.wire.native.declaration import Request
+from plait.wire.native.features import BROKER_FEATURES
 from plait.wire.native.frames import FrameReader
 from plait.wire.native.parser import parse_request
+from plait.wire.native.pinning import unpinned
 from plait.wire.native.requests.core import (
     Cancel,
     Commit,
-    Committed,
     Consume,
     Create,
     Delete,
     Describe,
+    DescribeAvailable,
     Fetch,
     Hello,
     ListNames,
@@ -39,6 +41,7 @@ from plait.wire.native.requests.core import (
     Settle,
 )
 from plait.wire.native.requests.queue_admin import Purge
+from plait.wire.native.requests.subscriptions import Position
 from plait.wire.native.responses import Delivered, consumer_gone, deliver, failed, ok, welcome
 
 Verdict = str | PlaitError
@@ -82,9 +85,8 @@ class Peer:
         self.unreachable = False
         self.forwards_to: Peer | None = None
         """The peer that publishes are forwarded to, and that leader hints name."""
-        self.cluster_id = "cluster"
-        self.features: list[str] = []
-        """What it says that it knows beside the rest."""
+        self.cluster_id = "c" * 16
+        self.features = list(BROKER_FEATURES)
         self.committed: dict[tuple[str, str], dict[int, int]] = {}
         self._made = 0
         self._producers = 0
@@ -144,10 +146,12 @@ class Peer:
             if request.name not in self.logs:
                 self.make(request.name, request.kind, request.settings.get("partitions", 1))
             return ok(c, self.describe(request.name))
-        if isinstance(request, Describe):
+        if isinstance(request, Describe | DescribeAvailable):
             return ok(c, self.describe(request.name))
         if isinstance(request, ListNames):
-            return ok(c, [self.describe(name) for name in self.logs])
+            return ok(
+                c, [self.describe(name) for name, log in self.logs.items() if log.topic_id > request.after_id]
+            )
         if isinstance(request, NewProducer):
             self._producers += 1
             return ok(c, self._producers, 0)
@@ -168,10 +172,12 @@ class Peer:
     def subscribe(self, stream: PeerStream, request: Request) -> list[Buffer] | None:
         c = request.correlation
         if isinstance(request, Commit):
-            self.committed.setdefault((request.subscription, request.name), {}).update(request.positions)
-        elif isinstance(request, Committed):
-            known = self.committed.get((request.subscription, request.name), {})
-            return ok(c, [list(each) for each in known.items()])
+            self.committed.setdefault((request.subscription, unpinned(request.name)), {}).update(request.positions)
+        elif isinstance(request, Position):
+            if request.wait_ms:  # it waits for a seek, and none comes
+                return None
+            known = self.committed.get((request.subscription, unpinned(request.name)), {})
+            return ok(c, 0, [list(each) for each in known.items()])
         elif isinstance(request, Consume):
             stream.consumers[request.tag] = request
         elif isinstance(request, Settle):
@@ -196,6 +202,7 @@ class Peer:
         self.logs[name] = Log(self._made, kind, partitions, [[] for _ in range(partitions)], [0] * partitions)
 
     def log(self, name: str) -> Log:
+        name = unpinned(name)
         if name not in self.logs:
             raise NotFound(f"there is no {name!r}")
         return self.logs[name]

@@ -26,15 +26,13 @@ PLUMBING = {
         "arranged",
         "reserve_settlement",
         "lease",
-        "settle_elsewhere",
         "keep_after_abort",
         "mark_requeued",
-        "came_back",
         "take_ready",
         "mark_delivered",
         "gave",
     ),
-    *("uncommitted", "committed", "commits_by_itself", "on_seek", "was_sought", "reconcile", "lost", "failed"),
+    *("uncommitted", "committed", "on_seek", "reconcile", "lost", "failed"),
 }
 """Members through which the SDK's own classes call each other."""
 

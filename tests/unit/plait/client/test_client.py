@@ -16,7 +16,7 @@ from plait.client.publishing import accumulator
 from plait.wire.batch import read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_SEEN, FEATURE_WAIT
+from plait.wire.native.features import FEATURES_OF_0_5
 from plait.wire.native.requests.core import Commit, Consume, Create, Delete, Describe, Ping, Publish, Settle
 from tests.unit.plait.client.client_helpers import connect, first_of
 from tests.unit.plait.client.peer import Peer, Verdict
@@ -109,7 +109,6 @@ async def test_overloaded_publish_is_retried(peer: Peer, autojump_clock: trio.te
 async def test_publish_sends_a_wait_limit_shorter_than_its_deadline(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
-    peer.features = [FEATURE_WAIT]
     async with connect(peer, deadline_s=10) as client:
         queue = await client.queue("orders")
         peer.script = first_of(Publish, Overloaded("full", retry_after_ms=5_000))
@@ -120,12 +119,16 @@ async def test_publish_sends_a_wait_limit_shorter_than_its_deadline(
     assert 3_000 < waits_ms[1] <= 3_750
 
 
-async def test_wait_limit_is_omitted_for_brokers_without_support(
-    peer: Peer, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_broker_before_0_5_is_refused_at_once(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+    peer.features = list(FEATURES_OF_0_5)
     async with connect(peer) as client:
-        await (await client.queue("orders")).publish(b"one")
-    assert [request.wait_ms for request in peer.requests if isinstance(request, Publish)] == [-1]
+        await client.queue("orders")
+    peer.features.remove("compare")  # the only one that 0.4.0 lacks
+    peer.requests.clear()
+    with pytest.raises(plait.UnsupportedVersion, match=r"older than version 0\.5\.0\. Upgrade it, or use the SDK"):
+        async with connect(peer):
+            pass
+    assert len(peer.requests) == 1
 
 
 async def test_overloaded_beyond_the_deadline_is_raised(
@@ -255,7 +258,6 @@ async def test_requeued_message_is_redelivered(peer: Peer, autojump_clock: trio.
 
 
 async def test_consumer_survives_the_loss_of_its_ping(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
-    peer.features = [FEATURE_SEEN]
     async with connect(peer) as client:
         queue = await client.queue("orders")
         await queue.publish(b"one")

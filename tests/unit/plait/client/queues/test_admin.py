@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
-
 import pytest
 import trio.testing
 
 import plait
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_ID
 from plait.wire.native.requests.core import Delete, Hello
 from plait.wire.native.requests.queue_admin import Purge
 from tests.unit.plait.client.client_helpers import connect, first_of
@@ -21,51 +18,38 @@ def peer() -> Peer:
     return Peer()
 
 
-@pytest.mark.parametrize(
-    ("before", "after"), [([FEATURE_ID], [FEATURE_ID]), ([FEATURE_ID], []), ([], []), ([], [FEATURE_ID])]
-)
 async def test_retried_delete_spares_a_recreated_resource(
-    peer: Peer, before: list[str], after: list[str], autojump_clock: trio.testing.MockClock
+    peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """Also with brokers that cannot tell the two apart: then it is not sent again."""
-
     def script(request: Request) -> Verdict:
         if isinstance(request, Delete) and peer.count(Delete) == 1:
-            peer.features = after
             return "mute"
         if "orders" not in peer.logs:
             peer.make("orders")
         return "carry out"
 
-    peer.features = before
     async with connect(peer) as client:
         await client.queue("orders")
         peer.script = script
-        with nullcontext() if before and after else pytest.raises(plait.OutcomeUnknown):
-            await client.delete("orders")
+        await client.delete("orders")
         await client.describe("orders")
         assert peer.logs["orders"].topic_id == 2
 
 
-@pytest.mark.parametrize(("before", "after"), [([FEATURE_ID], [FEATURE_ID]), ([FEATURE_ID], []), ([], [])])
-async def test_retried_purge_spares_newer_data(
-    peer: Peer, before: list[str], after: list[str], autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_retried_purge_spares_newer_data(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     def script(request: Request) -> Verdict:
         if isinstance(request, Purge) and peer.count(Purge) == 1:
-            peer.features = after
             return "mute"
         if isinstance(request, Hello):
             peer.make("orders")
             peer.logs["orders"].ends = [1]
         return "carry out"
 
-    peer.features = before
     async with connect(peer) as client:
         queue = await client.queue("orders")
         await queue.publish(b"old")
         peer.script = script
-        with pytest.raises(plait.NotFound if before and after else plait.OutcomeUnknown):
+        with pytest.raises(plait.NotFound):
             await queue.purge()
         assert (await client.describe("orders")).details["partitions_detail"][0]["backlog_records"] == 1
 
@@ -73,7 +57,6 @@ async def test_retried_purge_spares_newer_data(
 async def test_retried_delete_treats_not_found_as_success(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
-    peer.features = [FEATURE_ID]
     async with connect(peer) as client:
         await client.queue("orders")
         peer.script = first_of(Delete, "mute")
