@@ -18,7 +18,6 @@ import structlog
 import trio
 from msgspec import convert, msgpack, to_builtins
 
-from cluster.model.features import LEVEL_8
 from node.broker.backup.restores import DescribeArchive, RestoreResult, StartRestore
 from node.monitoring.collector import MetricsCollector
 from node.monitoring.health import STOPPING
@@ -135,14 +134,9 @@ class ArchiverSupervisor:
         return resolved(ArchiverOffer(url).to_response())
 
     def _is_able(self) -> bool:
-        """Return whether this node can archive now.
-
-        All nodes must support archives (feature level 8), and the cluster must have a quorum and not be in a
-        restore.
-        """
+        """Return whether this node can archive now: the cluster has a quorum, and is not in a restore."""
         metadata = self._node.metadata
-        is_blocked = metadata.lacks_quorum() or metadata.catalogue.is_restoring
-        return metadata.catalogue.features >= LEVEL_8 and not is_blocked
+        return not metadata.lacks_quorum() and not metadata.catalogue.is_restoring
 
     async def _is_responsible(self) -> bool:
         peers = self._node.peers

@@ -16,7 +16,6 @@ from msgspec.structs import astuple, replace
 
 from cluster.catalogue.archive_histories import ArchiveHistories
 from cluster.model.commands import RecordArchive, RecordCheckpoint, RecordClaim
-from cluster.model.features import LEVEL_9
 from plait.wire.backup.histories import Claim, KnownArchives, ReportedCheckpoint
 
 ARCHIVES_MAX = 8
@@ -82,16 +81,14 @@ class Archives:
         candidates = unscheduled or list(self._reports)
         del self._reports[candidates[0]]
 
-    def known(self, features: int) -> KnownArchives:
-        """Return the last checkpoint that each archiver reported. `features` is the cluster's feature level."""
+    def known(self) -> KnownArchives:
+        """Return the last checkpoint that each archiver reported."""
         reports = [
             ReportedCheckpoint(report.url, report.checkpoint, report.time_ms)
             for report in self._reports.values()
             if report.role == "archive"
         ]
-        return KnownArchives(
-            has_histories=features >= LEVEL_9, nodes_archive_id=self._histories.nodes_archive_id, reports=reports
-        )
+        return KnownArchives(self._histories.nodes_archive_id, reports)
 
     def describe(self, now_ms: int, is_restoring: bool) -> list[dict[str, Any]]:
         role = "standby" if is_restoring else "archive"

@@ -28,7 +28,6 @@ from cluster.model.topic_settings import has_dead_letter_target, stamps_append_t
 from node.clock.cluster_clock import STEP_MS
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.dispatcher import Dispatcher
-from node.partition.backup.exporter import Exporter
 from node.partition.backup.importer import Importer
 from node.partition.backup.saved_state import Committed, SavedState, save_partition
 from node.partition.browse.browser import Browser
@@ -131,7 +130,6 @@ class Partition(Actor):
         self.publishes.is_fifo = is_fifo_queue(topic.name, topic.settings)
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(self.state, log)
-        self._exporter: Exporter | None = None
         self._stream_runs: StreamRuns | None = None
         self.tasks = context.tasks
         self.publishes.length.credit = self._amqp_credit
@@ -170,12 +168,6 @@ class Partition(Actor):
             lambda subscription: self._context.dead_letter_of(self.topic, subscription),
             lambda subscription: self.subscription_sync.filter_of(subscription),
         )
-
-    @property
-    def exporter(self) -> Exporter:
-        if self._exporter is None:
-            self._exporter = Exporter(self, self._context, self.log)
-        return self._exporter
 
     def save(self, committed: Committed) -> SavedState:
         return save_partition(self.state, self.log, self._context, committed)
@@ -482,11 +474,11 @@ class Partition(Actor):
         self.schedule_turn()
 
     def live_entries(self) -> Sequence[Range]:
-        """Return the offsets that storage must keep: those that the state, a reply or a running export needs."""
+        """Return the offsets that storage must keep: those that the state or a reply needs."""
         live = self.state.live_entries()
         if self._stream_runs is not None:
             live = self._stream_runs.with_pinned(live)
-        return live if self._exporter is None else self._exporter.with_pinned(live)
+        return live
 
     def role_changed(self, change: RoleChange) -> None:
         """End the current leadership, if any, and start a new one if this replica is now a ready leader."""

@@ -1,4 +1,4 @@
-"""The coordinator RPC that lists committed offsets for a backup."""
+"""The coordinator RPC that lists committed offsets."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""RPCs that export a partition and import it into an empty one.
+"""RPCs that import a partition's export into an empty partition.
 
-Backups and restores use them. An export is a series of *pages*, with the partition's record batches and then its
+Restores use them. An export is a series of *pages*, with the partition's record batches and then its
 snapshot. node/partition/backup/importer.py explains the steps of an import.
 
 `@rpc` takes the request's number on the wire, its encoding, and in `since` the feature level that it needs.
@@ -12,7 +12,6 @@ from collections.abc import Awaitable
 from typing import Any, Self, TypeVar
 
 from node.partition.actor import Partition
-from node.partition.backup.exporter import ExportedPage
 from node.rpc.base import (
     PartitionRpc,
     rpc,
@@ -51,44 +50,22 @@ class TransferRpc(PartitionRpc[T]):
                 promise.reject(partition.refusal())
 
 
-@rpc(260, HEADER, since=6, read_only=True, wait_ms=SNAPSHOT_WAIT_MS)
-class ExportPageRpc(TransferRpc[ExportedPage]):
-    export_id: str
-    offset: int
-    position: int
-    """With `offset`, the cursor: the next record, and the next byte of the snapshot. (0, 0) begins an export."""
-
-    def run(self, partition: Partition) -> Awaitable[ExportedPage]:
-        return partition.exporter.read(self.export_id, self.offset, self.position)
-
-    @classmethod
-    def encode_response(cls, result: ExportedPage) -> Response:
-        *fields, data = result
-        return list(fields), [data]
-
-    @classmethod
-    def decode_response(cls, fields: list[Any], payload: memoryview) -> ExportedPage:
-        next_offset, next_position, is_last, records, total_records = fields
-        return ExportedPage(next_offset, next_position, is_last, records, total_records, bytes(payload))
-
-
 @rpc(261, HEADER, since=6, wait_ms=SNAPSHOT_WAIT_MS)
 class ImportPageRpc(TransferRpc[bool]):
     page: Buffer
-    hold: bool
-    """Whether only to begin the import, without importing this page."""
     catalogue_version: int
     """The version of the metadata that the leader needs, for the subscriptions and dead-letter sources."""
 
     def run(self, partition: Partition) -> Awaitable[bool]:
-        return partition.importer.write(self.page, self.hold, self.catalogue_version)
+        return partition.importer.write(self.page, self.catalogue_version)
 
     def encode_request(self) -> Response:
-        return [self.hold, self.catalogue_version], [self.page]
+        return [False, self.catalogue_version], [self.page]  # the first field is unused
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
-        return cls(bytes(payload), *fields)
+        _unused, catalogue_version = fields
+        return cls(bytes(payload), catalogue_version)
 
 
 @rpc(262, since=8)

@@ -21,7 +21,7 @@ SORT_CHUNK_KEYS = 2_048
 
 
 def pack_rows(rows: Iterable[Sequence[Any]]) -> Steps[list[Any]]:
-    """Encode rows in chunks. A small table stays a plain list, which older versions can also read."""
+    """Encode rows in chunks. A small table stays a plain list."""
     remaining = iter(rows)
     head = list(islice(remaining, CHUNK_ROWS + 1))
     if len(head) <= CHUNK_ROWS:

@@ -53,7 +53,8 @@ class NodeHeartbeat(Struct, frozen=True):
     doubts: list[int] | None = None
     """The nodes that the sender finds late or down (host_watch.py).
 
-    Only nodes with feature level 9 can read this field and `wants_heartbeats`. With None, both are left out.
+    With None, this field and `wants_heartbeats` are left out. That form is sent until the catalogue has reached
+    the floor, because its leader may be of a release that cannot read them.
     """
 
     def to_fields(self) -> list[Any]:

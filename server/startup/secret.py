@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-from codecs import BOM_UTF8
-
 from plait.config.settings import Settings, SettingsError
 from plait.config.values import decode_text
 
@@ -29,15 +26,10 @@ def cluster_secret(settings: Settings) -> bytes:
 
 
 def previous_cluster_secret(settings: Settings) -> bytes:
-    """Like `cluster_secret`, for the one that a rotation replaces.
-
-    Version 0.4 took a file's byte order mark as part of the secret, so nodes that are not upgraded yet do.
-    """
+    """Like `cluster_secret`, for the one that a rotation replaces."""
     path = settings.previous_cluster_secret_file
     if not path:
-        current = settings.cluster_secret_file
-        has_mark = bool(current) and os.path.isfile(current) and _read_bytes(current).startswith(BOM_UTF8)
-        return _validate(BOM_UTF8.decode() + _read(current), f"the file {current}") if has_mark else b""
+        return b""
     if not (settings.cluster_secret or settings.cluster_secret_file):
         raise SettingsError("setting previous_cluster_secret_file: give the new one with --cluster-secret-file")
     return NO_PREVIOUS.encode() if path == NO_PREVIOUS else read_secret(path)

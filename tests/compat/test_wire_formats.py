@@ -14,6 +14,8 @@ from tests.compat.processes import RELEASES
 from tests.compat.recorded import keeps_field_order, load, missing
 
 PEERS = load(RELEASES[-1], "peers")
+REMOVED = {"rpc 260", *(f"client request {kind}" for kind in (170, 171, 172, 173, 175, 176))}
+"""The release sends these only for backups of clusters before 0.3. No log holds them."""
 EXTENSIBLE_RPCS = {"5"}
 """Requests in which a released node ignores appended fields."""
 
@@ -41,7 +43,10 @@ def test_rpc_encodes_to_the_same_bytes(tag):
 def test_tags_and_positional_fields_keep_their_order():
     orders = internals.field_orders()
     for name, old in PEERS["field orders"].items():
-        assert keeps_field_order(old, orders[name]), name
+        if name in REMOVED:
+            assert name not in orders, "do not reuse a tag"
+        else:
+            assert keeps_field_order(old, orders[name]), name
 
 
 def test_fields_sent_by_name_keep_their_names():

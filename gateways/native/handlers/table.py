@@ -8,7 +8,6 @@ from gateways.native.handlers import (  # noqa: F401 - importing a module regist
     exchanges,
     handshake,
     mirrors,
-    partition_transfer,
     permissions,
     policies,
     queue_admin,

@@ -9,9 +9,7 @@ from typing import Any
 
 from node.broker.access.guard import GuardedService
 from node.broker.audit import AuditedRequest
-from node.broker.backup.entries import BackupEntriesPage, Definitions
 from node.broker.results import ArchiveStatus
-from node.partition.backup.exporter import ExportedPage
 from plait.wire import Buffer
 from plait.wire.backup.operations import (
     AdvanceRestore,
@@ -84,34 +82,3 @@ class SessionBackup(GuardedService):
             case ReportArchive(role="forgotten"):
                 return self._guard.log("forget an archive", operation.url)
         return None
-
-    def definitions(self, with_strings: bool) -> Promise[Definitions]:
-        with self._guard.administer("back up or restore the cluster", reads=SECRETS) as audited:
-            return audited.follow(self._broker.backup.definitions(with_strings))
-
-    def offsets(self, coordinator: int, after: str) -> Promise[BackupEntriesPage]:
-        self._guard.require_administrator("back up the cluster")
-        return self._broker.backup.offsets(coordinator, after)
-
-    def strings(self, bucket: int, after: str) -> Promise[BackupEntriesPage]:
-        """Read a page of Redis strings."""
-        self._guard.require_administrator("back up the cluster")
-        return self._broker.backup.strings(bucket, after)
-
-    def restore(self, entry: bytes) -> Promise[None]:
-        self._guard.require_administrator("restore a backup")
-        return self._broker.backup.restore(entry)
-
-
-class SessionTransfers(GuardedService):
-    """Exports and imports partitions. A `key` is the name of a queue or topic with its namespace's prefix."""
-
-    def export_page(
-        self, key: str, partition: int, export_id: str, offset: int, position: int
-    ) -> Promise[ExportedPage]:
-        self._guard.require_administrator("back up messages")
-        return self._broker.transfers.export_page(key, partition, export_id, offset, position)
-
-    def import_page(self, key: str, partition: int, page: bytes, hold: bool) -> Promise[bool]:
-        self._guard.require_administrator("restore messages")
-        return self._broker.transfers.import_page(key, partition, page, hold)

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, cast
 
 from cluster.auth.principal import Principal
-from node.broker.access.backup import SessionBackup, SessionTransfers
+from node.broker.access.backup import SessionBackup
 from node.broker.access.cluster import SessionCluster, SessionIssuers, SessionPermissions, SessionUsers
 from node.broker.access.consumer_groups import SessionGroups, SessionOffsets
 from node.broker.access.declared_queues import SessionDeclaredQueues, SessionReplies
@@ -105,7 +105,6 @@ class BrokerSession:
         self.pubsub = SessionPubSub(broker, guard, meter)
         self.reader = SessionReader(broker, guard, meter)
         self.logs = SessionLogs(broker, guard, meter)
-        self.transfers = SessionTransfers(broker, guard)
         self.stream_calls = StreamCalls(broker.streams)
         self.new_batch = partial(Batch, broker.streams, broker.strings, self.keys.run)
         self.stream_groups = SessionStreamGroups(broker, guard, meter, self.stream_calls)

@@ -22,7 +22,6 @@ from cluster.catalogue.backup import is_exclusive, unavailable_partitions
 from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP
 from cluster.catalogue.redis_keys import STRINGS_TOPIC
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import local_retention
 from node.broker.backup.entries import check_majority
 from node.broker.backup.local_cuts import LocalCuts, Paused, Report
@@ -133,7 +132,6 @@ class Cuts(BrokerService):
         retry_ms = Backoff(RETRY_MS, RETRY_MS_MAX)
         while True:
             await self._metadata.read_barrier()
-            self._catalogue.check_level(LEVEL_8)
             self._check_restored()
             # Leave out the nodes that do not answer, so that a hung node does not keep the others paused.
             pings = self._ask(self._others_up(), Ping())
@@ -212,7 +210,7 @@ class Cuts(BrokerService):
             omitted=[],
             archive_url=self._store.url if self._store else "",
             steady_ms=(self._clock.monotonic_ns() - self._replicas.clock_status.steady_since_ns) // NS_PER_MS,
-            archives=catalogue.archives.known(catalogue.features),
+            archives=catalogue.archives.known(),
         )
 
     def _check_restored(self) -> None:

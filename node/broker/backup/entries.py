@@ -1,4 +1,4 @@
-"""Lists and restores a backup's entries: the definitions in the catalogue, and committed offsets.
+"""Restores a backup's entries, and lists those that the cluster already has.
 
 The catalogue stores each name as a key. "Strings" are Redis strings. Committed offsets are spread over several
 coordinators.
@@ -6,23 +6,19 @@ coordinators.
 
 from __future__ import annotations
 
-from itertools import groupby
-
 import trio
-from msgspec import Struct
 
-from cluster.catalogue.backup import encoded_entries, restore_commands, unavailable_partitions
+from cluster.catalogue.backup import encoded_entries, restore_commands
 from cluster.model.commands import RestoreTopic
-from cluster.model.features import FEATURES, LEVEL_6
+from cluster.model.features import FEATURES
 from cluster.model.names import check_subscription_name
 from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.redis.keys import KeyService
 from node.broker.redis.strings import StringService, set_operation
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.kafka.group_offsets import GroupOffset
-from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.coordinator.registry import coordinator_of
 from node.metadata.service import Metadata
-from node.rpc.backup import ListOffsetsRpc
 from node.rpc.consumer_groups import CommitOffsetsRpc
 from node.rpc.kafka.consumer_groups import CommitGroupOffsetsRpc
 from plait.wire.backup.entries import (
@@ -37,7 +33,6 @@ from plait.wire.backup.entries import (
 )
 from plait.wire.backup.operations import PutTopic
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, Unavailable
-from replication.runtime.promise import Promise
 
 DEFINITIONS_BYTES_MAX = 76 << 20
 """Maximum size of the encoded definitions, which the client receives in one frame."""
@@ -45,23 +40,6 @@ ENTRIES_PER_STEP = 200
 """Entries that are encoded before the event loop may run other work."""
 OFFSETS_PER_COMMIT = 250
 """Keeps a commit below COMMIT_METADATA_BYTES_MAX."""
-
-
-NO_NEXT_PAGE = -1
-
-
-class Definitions(Struct, frozen=True):
-    entries: bytes
-    unavailable: list[tuple[str, int, list[str]]]
-    """The partitions that cannot be read, as (name, partition, the nodes that are down)."""
-
-
-class BackupEntriesPage(Struct, frozen=True):
-    entries: bytes
-    part: int
-    """Where the next page is: a coordinator partition for offsets, a hash bucket for strings, or NO_NEXT_PAGE."""
-    after: str
-    """The name after which the next page begins."""
 
 
 class BackupEntries(BrokerService):
@@ -73,54 +51,23 @@ class BackupEntries(BrokerService):
         self._strings = strings
 
     @spawned("backup-definitions")
-    async def definitions(self, with_strings: bool) -> Definitions:
-        """List all definitions as of one moment (linearizable). Rejects with LimitReached or Unavailable."""
+    async def existing(self) -> bytes:
+        """List all definitions as of one moment (linearizable), and some strings if there are any.
+
+        Rejects with LimitReached or Unavailable.
+        """
         check_majority(self._metadata)
         await self._metadata.read_barrier()
-        self._catalogue.check_level(LEVEL_6)
         encoded = bytearray()
         for count, entry in enumerate(encoded_entries(self._catalogue), start=1):
             encoded += entry
-            _check_size(encoded, "delete unused queues or topics")
+            _check_size(encoded)
             if count % ENTRIES_PER_STEP == 0:
                 await trio.lowlevel.checkpoint()
-        # An older `plait backup` expects the Redis strings among the definitions.
-        first_bucket = 0 if with_strings else NO_NEXT_PAGE  # NO_NEXT_PAGE skips the loop
-        page = BackupEntriesPage(b"", part=first_bucket, after="")
-        while page.part != NO_NEXT_PAGE:
-            page = await self._export_strings(page.part, page.after)
-            encoded += page.entries
-            _check_size(encoded, "use a newer `plait backup`, which copies strings separately")
-        return Definitions(
-            bytes(encoded), unavailable_partitions(self._catalogue, self._metadata.unreachable_nodes())
-        )
-
-    @spawned("backup-offsets")
-    async def offsets(self, coordinator: int, after: str) -> BackupEntriesPage:
-        """List one page of committed offsets. The first page is (0, "")."""
-        coordinators = coordinator_groups(self._catalogue)
-        if coordinator >= len(coordinators):
-            return BackupEntriesPage(b"", NO_NEXT_PAGE, after="")
-        consumer_groups = await self._rpc.call(coordinators[coordinator], ListOffsetsRpc(after)).wait()
-        if not consumer_groups:  # this coordinator has no more, so go on to the next
-            return BackupEntriesPage(b"", part=coordinator + 1, after="")
-        await self._metadata.read_barrier()
-        entries = []
-        for group in consumer_groups:
-            for topic_id, offsets in groupby(group.offsets, lambda row: row.topic_id):
-                topic = self._catalogue.topic_by_id(topic_id)
-                if topic is not None:
-                    rows = [(row.partition, row.offset, row.leader_epoch, row.metadata) for row in offsets]
-                    # A commit by one of Plait's own (native) clients stops a group's offsets from expiring. So
-                    # `not group.expires` shows that there was one.
-                    entries.append(
-                        OffsetsEntry(group.name, topic.name, rows, native=not group.expires, kafka=group.is_kafka)
-                    )
-        return BackupEntriesPage(b"".join(map(encode_entry, entries)), coordinator, consumer_groups[-1].name)
-
-    def strings(self, bucket: int, after: str) -> Promise[BackupEntriesPage]:
-        """List one page of strings. The first page is (0, "")."""
-        return self._spawn("backup-strings", self._export_strings(bucket, after))
+        await self._keys.refresh()
+        for name, value in (await self._strings.first_page()).items():
+            encoded += encode_entry(StringEntry(self._strings.key_of(name), value.data, value.deadline_ms))
+        return bytes(encoded)
 
     @spawned("restore-entry")
     async def restore(self, payload: bytes) -> None:
@@ -177,13 +124,6 @@ class BackupEntries(BrokerService):
         )
         await self._metadata.submit(command)
 
-    async def _export_strings(self, bucket: int, after: str) -> BackupEntriesPage:
-        await self._keys.refresh()
-        bucket, after, values = await self._strings.export(bucket, after)
-        key_of = self._strings.key_of
-        entries = (StringEntry(key_of(name), value.data, value.deadline_ms) for name, value in values.items())
-        return BackupEntriesPage(b"".join(map(encode_entry, entries)), bucket, after)
-
     async def _restore_strings(self, entries: list[StringEntry]) -> None:
         await self._keys.refresh()
         strings = self._strings
@@ -219,10 +159,11 @@ class BackupEntries(BrokerService):
             await self._rpc.call(coordinator, commit).wait()
 
 
-def _check_size(encoded: bytearray, advice: str) -> None:
+def _check_size(encoded: bytearray) -> None:
     if len(encoded) > DEFINITIONS_BYTES_MAX:
         raise LimitReached(
-            f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; {advice}",
+            f"the definitions take more than {DEFINITIONS_BYTES_MAX:,} bytes, which is a backup's limit; "
+            "delete unused queues or topics",
             reason="backup_definitions",
         )
 

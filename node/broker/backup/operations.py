@@ -13,7 +13,7 @@ import structlog
 from msgspec import msgpack
 
 from cluster.model.commands import FinishRestore, RecordArchive, RecordCheckpoint, RecordClaim
-from cluster.model.features import FEATURES, LEVEL_8, LEVEL_9
+from cluster.model.features import FEATURES
 from node.broker.admin.purge_and_redrive import QueueAdmin
 from node.broker.backup.cuts import Cuts
 from node.broker.backup.entries import BackupEntries, check_majority
@@ -98,7 +98,7 @@ class BackupOperations(BrokerService):
             case ops.PrepareImport():
                 result = await self._transfers.prepare_import(operation)
             case ops.PutPage(name, partition, page):
-                result = await self._transfers.import_page(name, partition, page, hold=False).wait()
+                result = await self._transfers.import_page(name, partition, page).wait()
             case ops.AdvanceRestore():
                 await self._advance(operation)
         return msgpack.encode(result)
@@ -118,20 +118,14 @@ class BackupOperations(BrokerService):
         await self._metadata.submit(command)
 
     async def _describe(self, with_entries: bool) -> ops.Target:
-        entries = b""
-        if with_entries:
-            definitions = await self._entries.definitions(with_strings=False).wait()
-            first_strings_page = await self._entries.strings(bucket=0, after="").wait()
-            entries = definitions.entries + first_strings_page.entries
+        entries = await self._entries.existing().wait() if with_entries else b""
         check_majority(self._metadata)
         await self._metadata.read_barrier()
         # A restored topic is first "loading", and names its source. Once it is loaded, its source is "" and its
         # expiry is still "paused". When the expiry resumes, the topic no longer has `restore`.
         sources = {topic.name: topic.restore.source for topic in self._catalogue.topics() if topic.restore}
-        is_upgraded = self._catalogue.features >= LEVEL_8
         return ops.Target(
             cluster_id=self._catalogue.cluster_id,
-            is_upgraded=is_upgraded,
             limits={
                 "max_record_bytes": self._limits.max_record_bytes,
                 "max_batch_bytes": self._limits.max_batch_bytes,
@@ -141,8 +135,6 @@ class BackupOperations(BrokerService):
             paused=[name for name, source in sources.items() if not source],
             entries=entries,
             time_ms=self._clock.wall_ms(),
-            knows_origins=self._catalogue.features >= LEVEL_9,
-            old_nodes=self._catalogue.nodes_below(LEVEL_9 if is_upgraded else LEVEL_8),
         )
 
     async def _drop_topic(self, request: ops.DropTopic) -> None:
@@ -158,7 +150,6 @@ class BackupOperations(BrokerService):
 
     async def _move(self, request: ops.MoveRestored) -> ops.MoveStatus:
         """Report on the *redrive* (move) of a restored queue into a live one, and start it if asked."""
-        await self._metadata.require_level(LEVEL_9)
         partitions = await self._queues.redrives(request.name).wait()
         if request.starts:
             # A token identifies a redrive. Reuse that of a running one, which then only starts in the partitions

@@ -1,4 +1,4 @@
-"""Export and import of whole partitions, for backup and restore (`Broker.transfers`).
+"""Import of whole partitions, for a restore (`Broker.transfers`).
 
 A partition travels in *pages*: first its message batches, and then its snapshot. Each request goes to the
 partition's leader. An import first waits for this node's metadata, because its topic was only just created.
@@ -10,11 +10,9 @@ from typing import TypeVar
 
 from cluster.model.features import FEATURES
 from node.broker.service import BrokerService, spawned
-from node.partition.backup.exporter import ExportedPage
 from node.rpc.base import Rpc
 from node.rpc.partition_transfer import (
     DescribeImportRpc,
-    ExportPageRpc,
     ImportPageRpc,
     PrepareImportRpc,
     TrimImportRpc,
@@ -27,26 +25,13 @@ T = TypeVar("T")
 
 
 class PartitionTransfers(BrokerService):
-    def export_page(
-        self, name: str, partition: int, export_id: str, offset: int, position: int
-    ) -> Promise[ExportedPage]:
-        """Read the page at a message `offset` and a `position` in the snapshot.
-
-        Both are 0 at first, and then come from the previous page.
-        """
-        request = ExportPageRpc(export_id, offset, position)
-        return self._resolver.retry_if_stale(lambda: self._call(name, partition, request))
-
     @spawned("import")
-    async def import_page(self, name: str, partition: int, page: bytes, hold: bool) -> bool:
-        """Import a page, idempotently. Resolves with whether the partition is complete.
-
-        With `hold`, only begin the import, so that the partition refuses publishes.
-        """
+    async def import_page(self, name: str, partition: int, page: bytes) -> bool:
+        """Import a page, idempotently. Resolves with whether the partition is complete."""
         await self._metadata.read_barrier()
         # The page may use any feature of this release, so the cluster must be at its highest feature level.
         self._catalogue.check_level(FEATURES)
-        request = ImportPageRpc(page, hold, self._catalogue.version)
+        request = ImportPageRpc(page, self._catalogue.version)
         return bool(await self._call(name, partition, request).wait())
 
     async def prepare_import(self, request: PrepareImport) -> int:

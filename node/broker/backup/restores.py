@@ -7,7 +7,6 @@ from typing import Any
 
 from msgspec import UNSET, convert, to_builtins
 
-from cluster.model.features import LEVEL_9
 from node.broker.service import BrokerContext, BrokerService
 from plait.wire.backup.restores import RestoreJob, RestoreRequest, RestoreSource
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError
@@ -72,8 +71,6 @@ class ArchiveRestores(BrokerService):
 
         Every node thus chooses the same target, which runs one restore at a time.
         """
-        if request.checkpoint is not UNSET or request.into_existing is not UNSET:
-            await self._metadata.require_level(LEVEL_9)
         if request.checkpoint is not UNSET and request.at_ms is not None:
             raise BadRequest("give either a time or a checkpoint's number; nothing was restored")
         jobs = await self._jobs_by_node()

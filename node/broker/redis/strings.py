@@ -28,7 +28,7 @@ from cluster.model.redis_key_commands import ChangeKeys, MoveStrings
 from node.broker.redis.keys import KeyService
 from node.broker.redis.overload import through_overload
 from node.broker.service import BrokerContext, BrokerService
-from node.redis_strings.index import bucket_of, database_of, string_prefix
+from node.redis_strings.index import database_of, string_prefix
 from node.redis_strings.operations import GROWING, PAGE_BYTES, READS, Command, Outcomes, encode_command
 from node.redis_strings.operations import NAMES_MAX as NAMES_MAX
 from node.redis_strings.operations import REPLY_BYTES_MAX as REPLY_BYTES_MAX
@@ -138,25 +138,14 @@ class StringService(BrokerService):
             if cursor == 0:
                 return
 
-    async def export(self, bucket: int, after: str) -> tuple[int, str, dict[str, Value]]:
-        """Read a page of strings for a backup, in the order of (bucket, name). The first page is (0, "").
-
-        Return the next page's `bucket` and `after`, and the values by name. After the last page, the bucket is -1.
-        """
-        # A scan's cursor is a bucket number.
-        next_cursor, scanned = await self.scan(bucket, EXPORT_NAMES)
-        scanned_positions = [(bucket_of(name), name) for name in scanned]
-        positions = sorted(position for position in scanned_positions if position > (bucket, after))
-        names = await self._fitting_in_page([name for _, name in positions[:NAMES_MAX]])
+    async def first_page(self) -> dict[str, Value]:
+        """Read some strings by name, so that a restore can tell that the cluster is not empty."""
+        _, scanned = await self.scan(0, EXPORT_NAMES)
+        names = await self._fitting_in_page(scanned[:NAMES_MAX])
         outcome = await self._run_one(Operation("get", names))
-        if outcome.refusal:  # the values have grown meanwhile, so the caller asks for this page again
-            return bucket, after, {}
-        values = {name: value for name, value in zip(names, outcome.values, strict=True) if value}
-        if len(names) < len(positions):  # not all scanned names fit, so continue after the last one that did
-            last_bucket, last_name = positions[len(names) - 1]
-            return last_bucket, last_name, values
-        next_bucket = -1 if next_cursor == 0 else next_cursor
-        return next_bucket, "", values
+        if outcome.refusal:  # the values have grown meanwhile
+            return {}
+        return {name: value for name, value in zip(names, outcome.values, strict=True) if value}
 
     async def _fitting_in_page(self, names: list[str]) -> list[str]:
         """Return the first names whose values fit in PAGE_BYTES together, and at least one."""

@@ -22,7 +22,6 @@ from typing import Any
 
 from msgspec.structs import astuple
 
-from cluster.model.features import LEVEL_9
 from node.partition.backup.dead_letter_origins import translate_origin
 from node.partition.backup.replica import TransferReplica
 from node.partition.context import PartitionContext
@@ -65,17 +64,14 @@ class Importer:
             finish = TimeSlice(self._context.clock).finish
             self._context.tasks.spawn(f"{self._partition.name}/import", finish, decoder_of(state).steps())
 
-    async def write(self, data: Buffer, hold: bool, catalogue_version: int) -> bool:
-        """Import a page, and return whether the import is complete.
-
-        With `hold`, store nothing of the page. Only begin the import, so that the partition refuses publishes.
-        """
+    async def write(self, data: Buffer, catalogue_version: int) -> bool:
+        """Import a page, and return whether the import is complete."""
         page = decode_page(data)
         async with self._exclusive(catalogue_version) as leader:
             is_from_follower = page.snapshot_bytes == 0
             if is_from_follower and not self._partition.state.imported.export_id:  # no import has begun
                 raise self._refused("was created again after the follower prepared it", "run the restore again")
-            return await self._write(leader, page, hold)
+            return await self._write(leader, page)
 
     async def describe(self) -> ImportStatus:
         await self._partition.read_index().wait()
@@ -133,7 +129,7 @@ class Importer:
                     chunk_position=0,
                     chunk=b"",
                 )
-                self._check(empty, hold=True)
+                self._check(empty)
             proposals = [self._command(progress.end, command) for command in self._commands_to_prepare(request)]
             if proposals:
                 await leader.proposals.propose_import(partition.group, proposals).wait()
@@ -152,7 +148,7 @@ class Importer:
             progress = ImportProgress(request.export_id, request.snapshot_bytes, is_active=True)
         # A final import follows no later checkpoint, so it keeps the origin that it has.
         keeps_origin = progress.is_final and progress.origin is not None
-        if request.origin != progress.origin and not keeps_origin and self._context.features() >= LEVEL_9:
+        if request.origin != progress.origin and not keeps_origin:
             commands.append(imports.set_origin(list(astuple(request.origin)) if request.origin else []))
         # Drop the offsets that the request gives up, unless they are dropped already. The request's ranges exclude
         # their end, and the import's include it.
@@ -214,21 +210,23 @@ class Importer:
         finally:
             self._is_busy = False
 
-    async def _write(self, leader: PartitionLeader, page: PartitionPage, hold: bool) -> bool:
+    async def _write(self, leader: PartitionLeader, page: PartitionPage) -> bool:
         partition = self._partition
         state = self._partition.state
         is_already_complete = state.imported.export_id == page.export_id and not state.imported.is_active
         if is_already_complete:
             return True
-        self._check(page, hold)
-        if proposals := self._proposals(page, hold):
+        self._check(page)
+        if (refusal := partition.admission.resource_refusal()) is not None:
+            raise refusal.error(partition.name, partition.number)
+        if proposals := self._proposals(page):
             await leader.proposals.propose_import(partition.group, proposals).wait()
-        if hold or not state.imported.has_snapshot:  # `has_snapshot` is true once the last chunk has arrived
+        if not state.imported.has_snapshot:  # `has_snapshot` is true once the last chunk has arrived
             return False
         await self._finish(leader)
         return True
 
-    def _check(self, page: PartitionPage, hold: bool) -> None:
+    def _check(self, page: PartitionPage) -> None:
         partition = self._partition
         progress = self._partition.state.imported
         if page.is_queue != partition.state.is_queue:
@@ -241,18 +239,14 @@ class Importer:
             raise self._refused("holds part of another backup", "delete it, or finish that restore")
         if page.previous_end > progress.end or page.chunk_position > progress.received_bytes:
             raise self._refused("lacks an earlier page", "send the pages in order")
-        if not hold and (refusal := partition.admission.resource_refusal()) is not None:
-            raise refusal.error(partition.name, partition.number)
 
-    def _proposals(self, page: PartitionPage, hold: bool) -> list[Proposal]:
+    def _proposals(self, page: PartitionPage) -> list[Proposal]:
         """Return the log entries for the parts of a page that are not imported yet."""
         assert self._partition.publishes.proposed_next == 0, "an import must not replace published messages"
         progress = self._partition.state.imported
         proposals = []
         if not progress.is_active:
             proposals.append(self._command(0, imports.begin(page.export_id, page.snapshot_bytes)))
-        if hold:
-            return proposals
         batches = [batch for batch in page.batches if batch.base_offset >= progress.end]
         proposals += map(self._batch, batches)
         already_received = progress.received_bytes - page.chunk_position

@@ -1,4 +1,4 @@
-"""The part of `Partition` that export and import use."""
+"""The part of `Partition` that imports and mirrors use."""
 
 from __future__ import annotations
 

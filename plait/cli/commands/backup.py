@@ -11,7 +11,6 @@ from cyclopts import Parameter
 from msgspec import to_builtins
 
 from plait import Client
-from plait.cli.backup.older_cluster import copy_older_cluster
 from plait.cli.common.backups import (
     NO_NAMESPACE,
     KeyFile,
@@ -40,9 +39,8 @@ from plait.tools.backup.archive.settings import ArchiveSettings
 from plait.tools.backup.archive.store import Store
 from plait.tools.backup.archive.tasks import for_each
 from plait.tools.backup.directory.create import create_backup
-from plait.wire.backup.operations import DescribeTarget, ReportArchive
+from plait.wire.backup.operations import ReportArchive
 from plait.wire.errors import NotFound
-from plait.wire.native.features import FEATURE_CUTS
 
 INTERVAL_MS = 60_000
 INTERVAL_MS_MIN = 100
@@ -148,14 +146,8 @@ def _write_directory(options: Options, directory: Path, skip_unavailable: bool) 
 
     async def work(client: Client) -> None:
         nonlocal manifest
-        connection = client._connection
         try:
-            # A consistent snapshot (a "cut") needs support from the connected node and from all others.
-            if connection.supports(FEATURE_CUTS) and (await cluster_of(client).run(DescribeTarget())).is_upgraded:
-                manifest = await create_backup(cluster_of(client), directory, skip_unavailable=skip_unavailable)
-            else:
-                warn("not every node has version 0.3, so the backup is consistent only if no client is working")
-                manifest = await copy_older_cluster(connection, directory, skip_unavailable=skip_unavailable)
+            manifest = await create_backup(cluster_of(client), directory, skip_unavailable=skip_unavailable)
         except OSError as error:
             raise StoreFailed(
                 f"cannot write to {directory}: {error.strerror or error}; no backup was kept: "

@@ -46,12 +46,12 @@ class ReportedCheckpoint(Struct, frozen=True):
 class KnownArchives(Struct, frozen=True):
     """What a node's copy of the catalogue knows. It may lack the latest checkpoint."""
 
-    has_histories: bool
-    """Whether the cluster takes claims, which needs feature level 9 (version 0.4 on every node)."""
     nodes_archive_id: str
     """The archive that the nodes last used as their own, or ""."""
     reports: list[ReportedCheckpoint]
     """The last checkpoint that an archiver has reported for each URL."""
+    has_histories: bool = True
+    """Always true. Only the tools of 0.5.0 read it."""
 
 
 def written_by_another(url: str, number: int) -> str:

@@ -102,22 +102,12 @@ class Cut(Struct):
     """
     parts: list[Part]
     omitted: list[Omitted]
+    archives: KnownArchives
+    """What the cluster knows about its archives."""
     archive_url: str = ""
     """The `--archive` of the node that took the cut."""
     steady_ms: int = 0
     """For how long that node's clock had run without a jump."""
-    archives: KnownArchives | None = None
-    """What the cluster knows about its archives. None if the node runs version 0.3."""
-
-    @property
-    def has_histories(self) -> bool:
-        """Whether the cluster accepts `ClaimCheckpoint`, which needs version 0.4 on every node."""
-        return self.archives is not None and self.archives.has_histories
-
-    @property
-    def can_join_spans(self) -> bool:
-        """Whether the nodes accept an offer that replaces several spans with one. It came with the histories."""
-        return self.has_histories
 
 
 class TakeCut(Operation[Cut]):
@@ -233,8 +223,6 @@ class Target(Struct):
     """What a restore must know about the cluster that it writes to."""
 
     cluster_id: str
-    is_upgraded: bool
-    """Whether all nodes know these operations."""
     limits: dict[str, int]
     """The node's size limits by name, such as `max_record_bytes`."""
     markers: list[str]
@@ -245,16 +233,11 @@ class Target(Struct):
     """The restored queues and topics whose expiry is paused."""
     entries: bytes
     """If requested: its definitions and a page of its strings, as a CBOR sequence."""
-    time_ms: int = 0
-    """The node's clock. Version 0.3 leaves it out."""
-    knows_origins: bool = False
-    """Whether all nodes know `Origin`, `DescribeImports`, `TrimImport` and `MoveRestored`, from version 0.4."""
-    old_nodes: list[str] = []
-    """The nodes that keep `is_upgraded`, or else `knows_origins`, false. Versions before 0.5 leave it out."""
-
-    @property
-    def upgrade_advice(self) -> str:
-        return f"upgrade {', '.join(self.old_nodes) or 'them'}"
+    time_ms: int
+    """The node's clock."""
+    is_upgraded: bool = True
+    knows_origins: bool = True
+    """Both are always true. Only the tools of 0.5.0 read them."""
 
 
 class DescribeTarget(Operation[Target]):

@@ -8,7 +8,6 @@ From large to small:
 - A `Blob` is a piece of a stored object, a *pack*.
 
 The archiver changes a tier by sending the partition an `Offer`. Each accepted offer raises the tier's `version`.
-Feature level 9 means that all nodes run version 0.4 or later.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ class Span(Struct, array_like=True, frozen=True, gc=False):
 class Offer(Struct, array_like=True, frozen=True):
     """Spans to add to a tier, where they replace any that they cover. Only a tier at `version` accepts the offer.
 
-    Below feature level 9, a span may replace only one other, with the same `first`.
+    Logs from below feature level 9 have only spans that replace one other, with the same `first`.
     """
 
     version: int

@@ -8,15 +8,12 @@ import stat
 
 import pytest
 
-from plait.cli.backup import older_cluster
-from plait.cli.backup.order import sources_first
 from plait.tools.backup.directory.files import CHECKSUMS, FILES, MANIFEST, MESSAGES
-from plait.wire.backup.entries import BindingEntry, QueueEntry, SubscriptionEntry, TopicEntry
 from plait.wire.backup.operations import PutPage, ReadBatches, ReadState
 from plait.wire.errors import StorageFull
 from tests.integration.amqp.broker import wait_until
 from tests.integration.backup import scenario
-from tests.integration.backup.backup_helpers import FIXTURE, before_call, before_operation
+from tests.integration.backup.backup_helpers import FIXTURE, before_operation
 from tests.integration.backup.scenario import running_nodes
 
 PASSWORD = "the-new-admin-password"
@@ -66,8 +63,7 @@ def test_restore_keeps_the_administrators_password(tmp_path, cli):
         assert counts[0]["counts"] == counts[1]["counts"]
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_queue_deleted_during_the_backup_is_kept_unless_the_cluster_is_older(tmp_path, cli, monkeypatch, is_older):
+def test_queue_deleted_during_the_backup_is_kept(tmp_path, cli, monkeypatch):
     with running_nodes(tmp_path / "old", 1) as cluster, cluster.native() as client:
         exchange = client.exchange("all", "fanout")
         for name in ("recreated", "kept"):
@@ -80,20 +76,9 @@ def test_queue_deleted_during_the_backup_is_kept_unless_the_cluster_is_older(tmp
             client.delete("recreated")
             client.queue("recreated", partitions=2)
 
-        if is_older:
-            monkeypatch.setattr("plait.cli.commands.backup.FEATURE_CUTS", "unknown")
-        before_call(monkeypatch, older_cluster, "_copy_partition", 2, recreate)
         before_operation(monkeypatch, ReadState, 1, recreate)
         counts = json.loads(cli("backup", tmp_path / "copy", "--json", server=cluster))["counts"]
-        assert counts == {"exchange": 1} | dict.fromkeys(("queue", "binding", "message"), 1 if is_older else 2)
-
-
-def test_copy_of_an_older_cluster_is_complete(tmp_path, cli, monkeypatch):
-    with running_nodes(tmp_path / "old", 1) as cluster:
-        scenario.populate(cluster.nodes[0])
-        counts = json.loads(cli("backup", tmp_path / "cut", "--json", server=cluster))["counts"]
-        monkeypatch.setattr("plait.cli.commands.backup.FEATURE_CUTS", "unknown")
-        assert json.loads(cli("backup", tmp_path / "copy", "--json", server=cluster))["counts"] == counts
+        assert counts == {"exchange": 1} | dict.fromkeys(("queue", "binding", "message"), 2)
 
 
 @pytest.mark.parametrize("name", [*FILES, CHECKSUMS])
@@ -114,25 +99,6 @@ def test_damaged_backup_is_refused_before_connecting(tmp_path, cli, monkeypatch,
 def test_newer_format_is_refused(tmp_path, cli):
     (tmp_path / MANIFEST).write_text('{"format": 2}')
     assert "upgrade Plait" in cli("restore", "--check", tmp_path, code=1)
-
-
-def test_sources_are_copied_before_their_dead_letter_queues():
-    def queue(name, **settings):
-        return QueueEntry(name, settings, 0)
-
-    entries = [
-        queue("last"),
-        queue("third", dead_letter="last"),
-        queue("second", dead_letter_exchange="dlx"),
-        TopicEntry("first", {}, 0),
-        SubscriptionEntry("first", "s", {"dead_letter": "second"}),
-        BindingEntry("/", "dlx", "queue", "third", "", {}, {}),
-        queue("ping", dead_letter="pong"),
-        queue("pong", dead_letter="ping"),
-    ]
-    names = [each.name for each in sources_first(entries)]
-    assert names[:4] == ["first", "second", "third", "last"]
-    assert sorted(names[4:]) == ["ping", "pong"]
 
 
 @pytest.mark.verify

@@ -6,17 +6,10 @@ import anyio
 import pytest
 
 import plait
-from plait.cli.backup.partition_transfer import ExportInterrupted, PartitionExport
+from cluster.model.features import FLOOR
 from tests.integration.clusters import NODES, running_cluster, until
 from tests.integration.simulated_cluster import simulate
-from tests.integration.storage.partition_transfer_helpers import (
-    connection_of,
-    copy,
-    export,
-    import_page,
-    load,
-    read_pages,
-)
+from tests.integration.storage.partition_transfer_helpers import begin_import, copy, export, load
 from tests.integration.topics.compaction_helpers import SMALL, newest
 from tests.integration.virtual_time import in_virtual_time
 
@@ -67,10 +60,7 @@ def test_import_is_exactly_once_across_retries_and_leader_changes():
             source, target = await client.topic("source"), await client.topic("target")
             for number in range(10):
                 await source.publish(LARGE, key=b"%d" % number)
-            exported = PartitionExport(connection_of(client), "source", 0)
-            pages = await read_pages(exported)
-            assert sum(page.records for page in pages) == exported.records == 10
-            first, second, *rest = pages = [page.data for page in pages]
+            first, second, *rest = pages = await export(client, "source")
             with pytest.raises(plait.BadRequest, match="lacks an earlier page"):
                 await load(client, "target", [second])
             assert await load(client, "target", [first, first]) == [False, False]
@@ -86,13 +76,6 @@ def test_import_is_exactly_once_across_retries_and_leader_changes():
             await target.publish(b"new")
             assert (await contents(target))[-1][::3] == (10, b"new")
             await assert_replicas_agree(world, "target")
-
-            interrupted = PartitionExport(connection_of(client), "source", 0)
-            await interrupted.read()
-            world.cut_off(world.leader("source"))
-            await anyio.sleep(10)
-            with pytest.raises(ExportInterrupted):
-                await read_pages(interrupted)
 
     simulate(1, scenario)
 
@@ -162,7 +145,7 @@ async def test_held_partition_gets_pending_dead_letters_after_its_own_import(pla
         await source.publish(b"rejected")
         async with source.consume() as consumer:
             await (await anext(consumer)).reject()
-        assert not await import_page(connection_of(client), "new-dead", 0, dead_pages[0], hold=True)
+        await begin_import(client, "new-dead", dead_pages[0])
         await copy(client, "source", "target")
         await anyio.sleep(5)
         assert await load(client, "new-dead", dead_pages) == [True]
@@ -239,15 +222,16 @@ async def test_export_outlives_a_purge_and_its_import_survives_restarts(tmp_path
             for message in [await anext(consumer) for _ in values][::2]:
                 await message.ack()
         await cluster.agreed("source")
-        exported = PartitionExport(connection_of(client), "source", 0)
-        first = await exported.read()
-        await source.purge()
-        await cluster.agreed("source")
-        await reclaim("source")
         leader = (await cluster.leader("source")).node_id
         follower = next(each for each in NODES if each != leader)
-        await until(lambda: not cluster.log(follower, "source").statistics().segment_bytes)
-        pages = [page.data for page in (first, *await read_pages(exported))]
+
+        async def purge():
+            await source.purge()
+            await cluster.agreed("source")
+            await reclaim("source")
+            await until(lambda: not cluster.log(follower, "source").statistics().segment_bytes)
+
+        pages = await export(client, "source", after_cut=purge)
         await until(lambda: not cluster.log(leader, "source").statistics().segment_bytes)
 
         await cluster.kill(follower)
@@ -284,7 +268,7 @@ async def test_compacted_topic_keeps_its_gaps(plait_broker):
 async def test_messages_in_a_blocked_redrive_or_exchange_are_not_lost(plait_broker):
     async with plait_broker.connect(namespace="") as client:
         blocked, dead = await client.queue("blocked"), await client.queue("dead")
-        await import_page(connection_of(client), "blocked", 0, (await export(client, "dead"))[0], hold=True)
+        await begin_import(client, "blocked", (await export(client, "dead"))[0])
         for name, queue in (("old", blocked), ("new", dead)):
             await (await client.exchange(name, "fanout")).bind(queue)
         source = await client.queue("source", dead_letter_exchange="old")
@@ -303,9 +287,9 @@ async def test_messages_in_a_blocked_redrive_or_exchange_are_not_lost(plait_brok
 
 
 async def test_restore_is_refused_until_every_node_is_upgraded(tmp_path, monkeypatch):
-    monkeypatch.setattr("node.node.FEATURES", 6)
+    monkeypatch.setattr("node.node.FEATURES", FLOOR)
     async with running_cluster(tmp_path) as cluster:
         broker = cluster.nodes[0].broker
-        for request in (broker.backup.restore(b""), broker.transfers.import_page("jobs", 0, b"", False)):
+        for request in (broker.backup.restore(b""), broker.transfers.import_page("jobs", 0, b"")):
             with pytest.raises(plait.Unavailable, match="upgrade node"):
                 await request.wait()

@@ -8,7 +8,6 @@ from msgspec.structs import astuple, replace
 
 from cluster.catalogue.archives import Archives
 from cluster.model.commands import RecordArchive, RecordCheckpoint, RecordClaim
-from cluster.model.features import LEVEL_9
 from plait.tools.backup.archive.format import DEFINITIONS_GROUP
 from plait.tools.backup.archive.reader import StoredBlobs
 from plait.wire.backup import operations as ops
@@ -146,7 +145,7 @@ class ModelCluster:
             case ops.FindUnreadable(span, on_all_nodes):
                 return await self._find_unreadable(span, NODES if on_all_nodes else 1)
             case ops.DescribeTarget():
-                return ops.Target(CLUSTER_ID, True, {}, [], dict(self.loading), [], b"")
+                return ops.Target(CLUSTER_ID, {}, [], dict(self.loading), [], b"", time_ms=0)
             case ops.ClaimCheckpoint(claim):
                 self.archives.apply(RecordClaim(msgpack.encode(claim), self.wall_ms()))
                 self.cuts.setdefault(claim.checkpoint_id, self._cut)
@@ -174,7 +173,7 @@ class ModelCluster:
             omitted=[],
             archive_url=self.url,
             steady_ms=true_ms() - self._steady_since_ms,
-            archives=self.archives.known(LEVEL_9),
+            archives=self.archives.known(),
         )
 
     async def _find_unreadable(self, span, nodes):

@@ -14,7 +14,7 @@ from msgspec import DecodeError, msgpack
 from xxhash import xxh3_128_digest
 
 from plait.tools.backup.archive.errors import BackupInvalid
-from plait.tools.backup.archive.format import FORMAT, LEVEL_8_FORMAT, Checkpoint, numbered
+from plait.tools.backup.archive.format import FORMAT, FORMAT_WITHOUT_IDS, Checkpoint, numbered
 from plait.wire.backup.tiers import Blob
 
 MAGIC = b"PLAITAR"
@@ -66,7 +66,7 @@ class Codec:
 
     def encode_checkpoint(self, checkpoint: Checkpoint) -> bytes:
         body = self.encode(numbered(checkpoint.number), msgpack.encode(checkpoint))
-        data = MAGIC + bytes([checkpoint.format]) + self._key_id + body
+        data = MAGIC + bytes([FORMAT]) + self._key_id + body
         return data + digest_of(data)
 
     def decode_checkpoint(self, url: str, number: int, stored: bytes) -> Checkpoint:
@@ -76,7 +76,7 @@ class Codec:
             raise ValueError("wrong digest")
         if len(data) <= _BODY_AT or not data.startswith(MAGIC):
             raise ValueError("not a checkpoint")
-        if data[_FORMAT_AT] not in (LEVEL_8_FORMAT, FORMAT):  # the previous format and the current one
+        if data[_FORMAT_AT] not in (FORMAT_WITHOUT_IDS, FORMAT):  # the previous format and the current one
             raise BackupInvalid(
                 f"{url} has backup format {data[_FORMAT_AT]}, and this version reads up to {FORMAT}; upgrade Plait"
             )

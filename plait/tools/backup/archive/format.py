@@ -7,7 +7,7 @@
             tier: the old messages, which only the archive has
                 spans: each has a stored list of extents
 
-Plait 0.3 has feature level 8, and 0.4 has level 9.
+Format 2, which Plait 0.3 wrote, is only read.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from plait.wire.backup.operations import Omitted, Part
 from plait.wire.backup.tiers import NO_TIER, Blob, Extent, Offer, Span, Tier
 
 FORMAT = 3
-LEVEL_8_FORMAT = 2
-"""Written until the cluster has feature level 9, so that version 0.3 can continue the archive."""
+FORMAT_WITHOUT_IDS = 2
+"""Checkpoints of this format have no ids, and no `anchors`."""
 CHECKPOINTS = "checkpoints"
 PACKS = "packs"
 HOLDS = "holds"
@@ -143,11 +143,6 @@ class Checkpoint(Struct, frozen=True):
     """The partitions that were unavailable. Each keeps its entry from the previous index, if it had one."""
     deltas: list[Blob]
     """Each blob holds a `Delta`. Applied in order to an empty index, they give this checkpoint's index."""
-    lent: dict[int, int] = {}
-    """Maps a Raft group to the last checkpoint in which a restored topic used that group's tier packs.
-
-    Only version 0.3 uses this, to keep those packs. In format 2, the writer carries it over to allow a downgrade.
-    """
     archive_id: str = ""
     """A random id that changes only with `--take-over`. Format 2 leaves it, `id` and `parent_id` empty."""
     id: str = ""
@@ -175,7 +170,7 @@ class Checkpoint(Struct, frozen=True):
 
     @property
     def format(self) -> int:
-        return FORMAT if self.archive_id else LEVEL_8_FORMAT
+        return FORMAT if self.archive_id else FORMAT_WITHOUT_IDS
 
     @property
     def steady_time_ms(self) -> int:

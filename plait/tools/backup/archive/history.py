@@ -12,8 +12,8 @@ state. cluster/catalogue/archive_histories.py has the rules.
 
 With a *take-over*, the operator lets this cluster begin a new history in an archive that would be refused.
 
-Ids and claims need feature level 9 (`cut.has_histories`), which Plait 0.4 introduced. Below that level, the only
-evidence is the number and time of the last checkpoint that a writer *reported* to the catalogue.
+A checkpoint of format 2, which Plait 0.3 wrote, has no id. If the archive ends with one, the only evidence is the
+number and time of the last checkpoint that a writer *reported* to the catalogue.
 
 The archive also serves as tiered storage. A span's blob is a *list* of the blobs that hold its records.
 """
@@ -77,7 +77,7 @@ class History:
         self.last = last
         """The last readable checkpoint."""
         self.claim: Claim | None = None
-        """The accepted claim for the next checkpoint. A cluster below feature level 9 has none."""
+        """The accepted claim for the next checkpoint."""
         self.serves_nodes = settings.is_node
         """Whether this archive is the one that the cluster's nodes use as tiered storage. Known after `admit`."""
         self.take_over_warning = ""
@@ -101,8 +101,6 @@ class History:
         if self._is_admitted:  # only the parent that the writer started with is in doubt
             return True
         if parent.id:
-            return True
-        if cut.archives is None:  # a node of version 0.3 sends no reports
             return True
         reported = [(report.checkpoint, report.time_ms) for report in cut.archives.reports]
         return (parent.number, parent.time_ms) in reported
@@ -134,10 +132,9 @@ class History:
                 raise await self._refusal(problem)
         if is_first_admission and self.serves_nodes:
             await self._check_tiers(cut)
-        if cut.has_histories:
-            claim = self._new_claim(cut)
-            await self._ask(ClaimCheckpoint(claim))
-            self.claim = claim
+        claim = self._new_claim(cut)
+        await self._ask(ClaimCheckpoint(claim))
+        self.claim = claim
         # The probe writes an object. A node's archiver probes only now that it is admitted, so that it writes
         # nothing if its URL leads to the wrong place, such as an empty mount point.
         if is_first_admission and self._settings.is_node:
@@ -162,16 +159,14 @@ class History:
     async def append(self, checkpoint: Checkpoint, encoded: bytes, damaged_objects: int) -> None:
         """Store the next checkpoint, and make it the last one of the history. Safe to repeat."""
         assert checkpoint.number == self._last_number + 1
-        assert self._is_admitted, "only the cluster that owns an archive may add to it"
-        if self.claim is not None:
-            assert self.claim.checkpoint_id == checkpoint.id, "the catalogue must know the stored id"
-            # Renew the claim, because copying can take hours.
-            await self._ask(ClaimCheckpoint(replace(self.claim, earlier_claim=self.claim.checkpoint_id)))
+        assert self.claim is not None, "only the cluster that owns an archive may add to it"
+        assert self.claim.checkpoint_id == checkpoint.id, "the catalogue must know the stored id"
+        # Renew the claim, because copying can take hours.
+        await self._ask(ClaimCheckpoint(replace(self.claim, earlier_claim=self.claim.checkpoint_id)))
         await self.check_place()
         if not await self._archive.store.create(self._archive.path_of(numbered(checkpoint.number)), encoded):
             raise self._fenced()
-        if self.claim is not None:
-            await self._ask(ConfirmCheckpoint(checkpoint.archive_id, checkpoint.id, damaged_objects))
+        await self._ask(ConfirmCheckpoint(checkpoint.archive_id, checkpoint.id, damaged_objects))
         self.last = checkpoint
         self._last_number = checkpoint.number
         self.claim = None
@@ -205,13 +200,9 @@ class History:
         """Return an error message if the cluster is older than the archive, or "". This works without ids too."""
         if self.last is None:
             return ""
-        if self.last.id:
-            # The checkpoint was written at feature level 9 or later. A cluster below that level was rolled back.
-            is_older = not cut.has_histories
-        else:
-            # The cluster counts the checkpoints reported to it, and `last.reported` is that count when `last` was
-            # made. A lower count now means that the cluster was rolled back.
-            is_older = cut.checkpoints < self.last.reported
+        # The cluster counts the checkpoints reported to it, and `last.reported` is that count when `last` was
+        # made. A lower count now means that the cluster was rolled back. With an id, the claim checks this.
+        is_older = not self.last.id and cut.checkpoints < self.last.reported
         # It is also older if a Raft group is behind its saved state, or now belongs to another topic.
         for part in cut.parts:
             saved = index.get(part.group)
@@ -222,7 +213,7 @@ class History:
     def _missing_checkpoint_problem(self, cut: Cut) -> str:
         """Return an error message if an archive without ids lacks a checkpoint that the nodes reported, or ""."""
         has_ids = self.last is not None and bool(self.last.id)
-        if has_ids or not self.serves_nodes or cut.archives is None:
+        if has_ids or not self.serves_nodes:
             return ""
         for report in cut.archives.reports:
             if report.url == cut.archive_url and report.checkpoint > self._last_number:
@@ -288,7 +279,7 @@ class History:
 
     def _is_known_to_serve_nodes(self, cut: Cut) -> bool:
         """Return whether the catalogue shows that the nodes already use this archive at their current URL."""
-        if self.last is None or cut.archives is None:
+        if self.last is None:
             return False
         reports = [
             report for report in cut.archives.reports if report.url == cut.archive_url and report.checkpoint != 0

@@ -206,7 +206,7 @@ class Writer:
         The operator may have replaced the disk, but it may also just not be mounted.
         """
         has_earlier_checkpoints = self._packs.number > 1  # the number of the checkpoint that is being written
-        if has_earlier_checkpoints or cut.archives is None or self._settings.takes_over:
+        if has_earlier_checkpoints or self._settings.takes_over:
             return
         url = self._settings.url
         if any(report.url == url and report.checkpoint != 0 for report in cut.archives.reports):
@@ -236,8 +236,8 @@ class Writer:
         index = self._copier.index
         number = self._packs.number
         last = self._history.last
-        # The ids that the cluster has registered for this checkpoint. None until all nodes run version 0.4.
-        claim = self._history.claim
+        claim = self._history.claim  # the ids that the cluster has registered for this checkpoint
+        assert claim is not None, "the cut was admitted"
 
         # `rewinds` lists the checkpoints at which the clock went back, for searches by time.
         rewinds = self._still_kept(last.rewinds) if last else []
@@ -265,10 +265,8 @@ class Writer:
             uploaded_bytes=sum(pack.size_bytes for pack in self._packs.uploaded),
             omitted=cut.omitted,
             deltas=deltas,
-            # Only version 0.3 reads `lent`, to keep tier packs. It is carried over while a downgrade is possible.
-            lent=last.lent if last and not claim else {},
-            archive_id=claim.archive_id if claim else "",
-            id=claim.checkpoint_id if claim else "",
+            archive_id=claim.archive_id,
+            id=claim.checkpoint_id,
             parent_id=last.id if last else "",
             # By how much the wall clock has moved, in total, without proof that so much time has really passed.
             # That time does not count toward the age at which checkpoints expire.

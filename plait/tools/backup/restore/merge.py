@@ -37,11 +37,6 @@ class Merge:
     """Restores the saved queue `name` into the live queue `into`. Its methods raise PlaitError."""
 
     def __init__(self, restore: Restore, name: str, into: str) -> None:
-        if not restore.target.knows_origins:
-            raise Unavailable(
-                "--into needs version 0.4 on every node; nothing was written: "
-                f"{restore.target.upgrade_advice}, or use --as"
-            )
         self._restore = restore
         self._name = name
         self._into = _live_queue(restore, into)

@@ -40,8 +40,6 @@ from plait.wire.backup.operations import Cluster, DescribeTarget, Target
 from plait.wire.backup.restores import RestoreJob
 from plait.wire.errors import FEATURE_LEVEL, InUse, NotFound, OutcomeUnknown, PlaitError, TimedOut, Unavailable
 
-NOT_UPGRADED = "this needs version 0.3 on every node; nothing was done: {advice}, or use the cluster's version"
-
 
 class Selection(Struct, frozen=True):
     """What to restore. The default is the whole cluster."""
@@ -65,10 +63,7 @@ class _Interrupted(Struct, frozen=True):
 
 
 async def describe_target(cluster: Cluster) -> Target:
-    target = await cluster.run(DescribeTarget(with_entries=True))
-    if not target.is_upgraded:
-        raise Unavailable(NOT_UPGRADED.format(advice=target.upgrade_advice))
-    return target
+    return await cluster.run(DescribeTarget(with_entries=True))
 
 
 async def restore_backup(restore: Restore, backup: Backup, selection: Selection) -> Manifest:
@@ -113,7 +108,7 @@ async def _choose(restore: Restore, archive: Archive, when: When) -> Checkpoint:
     "Now" is by the cluster's clock, which is likelier than this machine's to match the archive's times.
     """
     local_ms = local_time_ms()
-    now_ms = restore.target.time_ms or local_ms  # a cluster of version 0.3 reports no time
+    now_ms = restore.target.time_ms
     checkpoint = await choose_checkpoint(archive, when, now_ms, restore.warnings)
     if when == LATEST:
         is_own_archive = checkpoint.cluster_id == restore.target.cluster_id
@@ -197,9 +192,9 @@ async def _find_interrupted(restore: Restore, archive: Archive, selection: Selec
         backup_ids = [target.loading[name] for name in names if name in target.loading]
     numbers = checkpoint_numbers(backup_ids, await cluster_id_of(archive)) if backup_ids else set()
     origin = None
-    # From version 0.4, partitions record their origin. With --into, look for one even if `numbers` is empty: a
-    # staging queue that has finished loading is no longer in `loading`.
-    if target.knows_origins and (numbers or selection.into):
+    # Partitions record their origin. With --into, look for one even if `numbers` is empty: a staging queue that
+    # has finished loading is no longer in `loading`.
+    if numbers or selection.into:
         origin = await find_origin(restore.cluster, names)
     if origin and origin.number:  # the number is 0 for a backup directory
         numbers.add(origin.number)

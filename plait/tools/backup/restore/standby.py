@@ -202,8 +202,7 @@ class Follower:
         await loader.drop_others(target.loading, survey.misfits)
         await loader.put_entries("definitions", topics)
         await loader.put_messages(sections)
-        if target.knows_origins:  # all nodes run version 0.4 or later, which can trim
-            await for_each_section(sections, partial(self._trim, backup))
+        await for_each_section(sections, partial(self._trim, backup))
 
         self._loaded = backup
         self._loaded_number = number

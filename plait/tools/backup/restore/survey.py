@@ -24,7 +24,7 @@ from plait.tools.backup.restore.loader import SMALL_PARTITIONS_IN_FLIGHT, Loader
 from plait.tools.backup.restore.markers import checkpoint_numbers
 from plait.tools.backup.restore.sources import ArchivedBackup
 from plait.wire.backup.operations import Cluster, DescribeImports, ImportStatus, Origin, Target
-from plait.wire.errors import InUse, NotFound, Unavailable
+from plait.wire.errors import InUse, NotFound
 
 
 class Survey(Struct):
@@ -76,16 +76,6 @@ async def take_survey(
     # number: that of the full backup on which the loaded data builds. The cluster has got at least that far.
     base_numbers = checkpoint_numbers(target.loading.values(), checkpoint.cluster_id)
     survey = Survey(reached=max(base_numbers, default=0))
-    if not target.knows_origins:  # some node runs version 0.3, and cannot describe its imports
-        if begun and not is_resumed:
-            raise Unavailable(
-                f"changing the checkpoint of a restore needs version 0.4 on every node; {target.upgrade_advice}"
-            )
-        if not is_resumed and not is_newest:
-            # The loading queues and topics may be from a later checkpoint, and there is no way to tell.
-            survey.misfits = set(target.loading)
-        return survey
-
     imports = await _describe_imports(cluster, sorted({*target.loading, *opened}))
     origins = []
     for statuses in imports.values():

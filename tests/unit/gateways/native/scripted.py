@@ -97,7 +97,7 @@ class ScriptedBroker:
         self.publisher = self.reader = self.consumers = self.offsets = self
         self.admin = ScriptedPart(self, "")
         parts = ("backup", "cluster", "exchange_publisher", "exchanges", "permissions", "queues", "receiver")
-        for part in (*parts, "archive", "issuers", "policies", "quotas", "transfers", "users", "vhosts"):
+        for part in (*parts, "archive", "issuers", "policies", "quotas", "users", "vhosts"):
             setattr(self, part, ScriptedPart(self, part))
         self.overview = SimpleNamespace(exchange_traffic=None, client_declarations=ClientDeclarations(Catalogue()))
         self.access = AccessControl(

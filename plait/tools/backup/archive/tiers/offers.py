@@ -65,7 +65,7 @@ class Offers:
         copies = await self._borrowed.copy(without_offer, until_s)
         self.problem = self._borrowed.problem(tiered)
         merged: dict[int, list[Span]] = {}
-        if cut.can_join_spans and (merges or self._merger.has_backlog):
+        if merges or self._merger.has_backlog:
             merged = await self._merger.merge(without_offer, until_s)
 
         for saved in without_offer:

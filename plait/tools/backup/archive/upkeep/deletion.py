@@ -33,7 +33,7 @@ from collections.abc import Container
 from msgspec import Struct
 
 from plait.tools.backup.archive.format import (
-    LEVEL_8_FORMAT,
+    FORMAT_WITHOUT_IDS,
     Checkpoint,
     Index,
     is_checkpoint_name,
@@ -97,7 +97,7 @@ def may_delete(name: str, expiry: Expiry, needs: Needs | None = None) -> bool:
         return True
 
     # A tier pack may have the only copy of a record, so every other use of it must be ruled out.
-    if oldest.format == LEVEL_8_FORMAT:  # version 0.3 did not record anchors
+    if oldest.format == FORMAT_WITHOUT_IDS:  # version 0.3 did not record anchors
         return False
     if not needs.roots.issuperset(root_numbers(oldest.number, needs.latest)):  # an anchor was not read
         return False
