@@ -386,7 +386,7 @@ class Client:
             "users": [[value, user] for value, user in (users or {}).items()],
             "close_on_expiry": close_on_expiry,
         }
-        # Older brokers refuse the following fields, so they are sent only when they are in use.
+        # The following fields are optional, and are sent only when they are in use.
         flags = {"kubernetes": kubernetes, "claim_is_user": claim_is_user, "force": force}
         fields |= {flag: value for flag, value in flags.items() if value}
         if audience_claim != "aud":

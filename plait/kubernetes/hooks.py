@@ -21,7 +21,7 @@ from uuid import uuid4
 
 import trio
 
-from plait import AuthenticationFailed, PlaitError, TimedOut, TlsFailed, __version__, connect
+from plait import AuthenticationFailed, PlaitError, TimedOut, TlsFailed, UnsupportedVersion, __version__, connect
 from plait.wire.addresses import STALE_ADDRESS_MS
 
 Status = dict[str, Any]
@@ -47,6 +47,11 @@ class Hooks:
             if not _resolves(self._service):  # no pod exists, so there is nothing to protect
                 return
             status = await self._first_status()
+        except UnsupportedVersion:
+            sys.exit(
+                "the cluster is older than version 0.5.0, so it cannot be upgraded pod by pod. Stop all its pods "
+                f"with `kubectl scale statefulset {self._name} --replicas 0`, and upgrade again"
+            )
         except (PlaitError, trio.TooSlowError) as error:
             # The nodes require TLS, but this Helm revision connects without it.
             if isinstance(error, TlsFailed) and not self._server.startswith("plaits:"):
@@ -147,7 +152,7 @@ class Hooks:
         while True:
             try:
                 return await self._status()
-            except AuthenticationFailed:
+            except (AuthenticationFailed, UnsupportedVersion):
                 raise
             except PlaitError:
                 if trio.current_time() >= deadline_s:

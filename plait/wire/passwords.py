@@ -8,7 +8,7 @@ these two forms is called a "spelling". If they differ, the hash ends with a sec
 unchanged spelling.
 
 A request or command that sets a password has a pair: the SCRAM-SHA-256 hash, a space and the SCRAM-SHA-512 hash.
-Older clients and clusters below feature level 9 have only the first.
+A password that was set below feature level 9 has only the first.
 """
 
 from __future__ import annotations

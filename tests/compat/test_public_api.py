@@ -17,8 +17,9 @@ REMOVED = {
     "names": {"Held", "Peeked", "Redriven", "redriven"},
     "parameters": {"KEYWORD_ONLY outside=None"},
     "flags": {"--passing", "--take"},
+    "log events": {"too many gaps to compact all"},
 }
-"""What the release had, but only for older programs. None of its guides or reference pages shows these."""
+"""What the release had, but only for older programs and nodes. None of its guides or reference pages shows these."""
 
 
 def without_removed(recorded):
@@ -31,8 +32,8 @@ def without_removed(recorded):
     return recorded
 
 
-RECORDED = load(RELEASES[-1], "api")
-API = RECORDED | {section: without_removed(RECORDED[section]) for section in ("exports", "classes", "commands")}
+API = load(RELEASES[-1], "api")
+API |= {section: without_removed(API[section]) for section in ("exports", "classes", "commands", "log events")}
 
 
 def test_modules_keep_their_exports():

@@ -16,6 +16,8 @@ from tests.compat.recorded import keeps_field_order, load, missing
 PEERS = load(RELEASES[-1], "peers")
 REMOVED = {"rpc 260", *(f"client request {kind}" for kind in (170, 171, 172, 173, 175, 176))}
 """The release sends these only for backups of clusters before 0.3. No log holds them."""
+ENCODED_BY_HAND = {"rpc 261"}
+"""Its class has lost a field that is still sent. test_operations.py pins its bytes."""
 EXTENSIBLE_RPCS = {"5"}
 """Requests in which a released node ignores appended fields."""
 
@@ -45,7 +47,7 @@ def test_tags_and_positional_fields_keep_their_order():
     for name, old in PEERS["field orders"].items():
         if name in REMOVED:
             assert name not in orders, "do not reuse a tag"
-        else:
+        elif name not in ENCODED_BY_HAND:
             assert keeps_field_order(old, orders[name]), name
 
 

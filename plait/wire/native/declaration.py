@@ -53,7 +53,7 @@ def request(
     - `name`: the request's name in errors and in the protocol reference.
     - `read_only`: a lost response does not leave the outcome unknown.
     - `long_poll`: the broker may delay the response, and END_POLL ends the wait.
-    - `last_optional`: the last field is omitted when it has its default, so that older brokers accept the request.
+    - `last_optional`: the last field is omitted when it has its default, so that a request can gain a field.
     """
 
     def declare(cls: type[R]) -> type[R]:

@@ -55,7 +55,7 @@ _APPEND_TIME = 1
 _DELIVERED = "lease_id base_offset base_timestamp_ms first_delta count deliveries flags body_length"
 """The fields of each run in a DELIVER frame."""
 SLOW_HOST = "slow"
-"""The field of a heartbeat that asks the client to use another host. Older clients ignore it."""
+"""The field of a heartbeat that asks the client to use another host."""
 NEARER_HOST = "nearer"
 """Marks the address of a host in the client's rack.
 

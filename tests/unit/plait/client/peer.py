@@ -19,7 +19,7 @@ from plait.wire import Buffer
 from plait.wire.batch import RecordRun, assign, decompress_body, positions, read_header, run_of
 from plait.wire.errors import NotFound, NotLeader, PlaitError, SequenceOutOfOrder
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import BROKER_FEATURES
+from plait.wire.native.features import FEATURES_OF_0_5
 from plait.wire.native.frames import FrameReader
 from plait.wire.native.parser import parse_request
 from plait.wire.native.pinning import unpinned
@@ -86,7 +86,7 @@ class Peer:
         self.forwards_to: Peer | None = None
         """The peer that publishes are forwarded to, and that leader hints name."""
         self.cluster_id = "c" * 16
-        self.features = list(BROKER_FEATURES)
+        self.features = list(FEATURES_OF_0_5)
         self.committed: dict[tuple[str, str], dict[int, int]] = {}
         self._made = 0
         self._producers = 0

@@ -16,8 +16,7 @@ from plait.client.publishing import accumulator
 from plait.wire.batch import read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURES_OF_0_5
-from plait.wire.native.requests.core import Commit, Consume, Create, Delete, Describe, Ping, Publish, Settle
+from plait.wire.native.requests.core import Commit, Consume, Create, Delete, Ping, Publish, Settle
 from tests.unit.plait.client.client_helpers import connect, first_of
 from tests.unit.plait.client.peer import Peer, Verdict
 
@@ -120,7 +119,6 @@ async def test_publish_sends_a_wait_limit_shorter_than_its_deadline(
 
 
 async def test_broker_before_0_5_is_refused_at_once(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
-    peer.features = list(FEATURES_OF_0_5)
     async with connect(peer) as client:
         await client.queue("orders")
     peer.features.remove("compare")  # the only one that 0.4.0 lacks
@@ -563,7 +561,7 @@ async def test_unanswered_read_is_not_an_unknown_outcome(
 ) -> None:
     async with connect(peer, deadline_s=10) as client:
         await client.queue("orders")
-        peer.script = lambda request: "ignore" if isinstance(request, Describe) else "carry out"
+        peer.script = lambda request: "ignore" if isinstance(request, DescribeAvailable) else "carry out"
         with pytest.raises(plait.TimedOut):
             await client.describe("orders")
 
