@@ -118,7 +118,7 @@ class Hooks:
             print(f"{node['name']} stored and delivered a message")
 
     def _how_to_force(self, version: str | None, was_forced: bool) -> str:
-        if version is None:  # the chart of 0.3
+        if version is None:
             return "In the chart, --force is the value apply.forceAtRevision"
         advice = f"In the chart, --force is the value apply.forceVersion={version}"
         if was_forced:

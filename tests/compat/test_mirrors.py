@@ -45,6 +45,8 @@ def test_mirrors_continue_and_finish(tmp_path, release, current, protocol):
 
 
 def test_released_mirrors_continue_with_current_brokers(tmp_path_factory, tmp_path, release, current):
+    if release != RELEASES[-1]:
+        pytest.skip("only the last release's programs are supported")
     released = extract_release(tmp_path_factory.mktemp("release"), release).at(REOPENED_AT_S)
     with mirrors.migration(current, unpack_data(tmp_path, release, "mirrors")) as brokers:
         for protocol in mirrors.PROTOCOLS:

@@ -19,7 +19,7 @@ REMOVED = {
     "flags": {"--passing", "--take"},
     "log events": {"too many gaps to compact all"},
 }
-"""What the release had, but only for older programs and nodes. None of its guides or reference pages shows these."""
+"""What the release had, but only for older programs and nodes. Its guides and reference show none of these."""
 
 
 def without_removed(recorded):

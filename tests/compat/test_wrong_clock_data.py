@@ -27,10 +27,8 @@ def can_increment(keys: redis.Redis) -> bool:
 def test_log_time_recovers_in_data_of_the_release(tmp_path_factory, tmp_path):
     ahead = extract_release(tmp_path_factory.mktemp("release"), "e57d41de").at(int(time.time()) + 10 * 86_400)
     with Broker(ahead, tmp_path, redis="127.0.0.1:0") as broker:
-        with client_of(broker.address) as client, redis_of(broker) as keys:
-            client.topic("events").publish(b"event")
-            client.queue("jobs").publish(b"delayed", delay_s=3_600)
-            client.queue("jobs").publish(b"old")
+        ahead.run("tests.compat.wrong_clock", broker.address)
+        with redis_of(broker) as keys:
             keys.set("session", "x", ex=1_800)
         broker.stop()
         broker.start(CURRENT)

@@ -5,7 +5,7 @@ import shutil
 import pytest
 import trio
 
-from plait import TimedOut
+from plait import TimedOut, UnsupportedVersion
 from plait.config.removed_marker import MARKER, empty_if_removed
 from plait.kubernetes import hooks
 from tests.integration.amqp.broker import wait_until
@@ -59,6 +59,16 @@ def test_a_cluster_that_does_not_answer_can_be_repaired_but_not_scaled_down(monk
     trio.run(run.before_upgrade, "5")
     with pytest.raises(SystemExit, match="cannot lower replicas"):
         trio.run(run.before_upgrade, "3")
+
+
+def test_a_cluster_before_0_5_is_not_upgraded_pod_by_pod(monkeypatch):
+    async def status(_):
+        raise UnsupportedVersion("the broker is too old")
+
+    monkeypatch.setattr(hooks.Hooks, "_status", status)
+    monkeypatch.setattr(hooks, "_resolves", {SERVICE}.__contains__)
+    with pytest.raises(SystemExit, match="kubectl scale statefulset mq --replicas 0"):
+        trio.run(hooks.Hooks(SERVICE, "unused").before_upgrade, "3")
 
 
 def test_a_sidecar_that_starts_late_does_not_skip_the_check(monkeypatch):

@@ -36,7 +36,7 @@ def test_stream_keeps_ids_gaps_and_groups(broker, client, key):
                         await anyio.sleep(0.02)
                 return [each.offset async for each in topic.read(to_end=True)]
 
-    assert anyio.run(transfer) == [1, 2, 3, 5, 6]
+    assert anyio.run(transfer, backend="trio") == [1, 2, 3, 5, 6]
     assert describe(client, target) == describe(client, key)
     assert client.xadd(target, {"n": 9}, id="8-*") == b"8-8"
     ((_, entries),) = client.xreadgroup("g", "worker", {target: ">"})

@@ -32,7 +32,7 @@ def is_replicated(client) -> bool:
 
 
 @pytest.mark.verify
-@pytest.mark.parametrize("release", ["current", *RELEASES])
+@pytest.mark.parametrize("release", ["current", RELEASES[-1]])
 def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_path, release):
     version = CURRENT if release == "current" else extract_release(tmp_path, release)
     folder = tmp_path / "node-2"

@@ -16,7 +16,16 @@ from plait.client.publishing import accumulator
 from plait.wire.batch import read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
 from plait.wire.native.declaration import Request
-from plait.wire.native.requests.core import Commit, Consume, Create, Delete, Ping, Publish, Settle
+from plait.wire.native.requests.core import (
+    Commit,
+    Consume,
+    Create,
+    Delete,
+    DescribeAvailable,
+    Ping,
+    Publish,
+    Settle,
+)
 from tests.unit.plait.client.client_helpers import connect, first_of
 from tests.unit.plait.client.peer import Peer, Verdict
 
