@@ -25,10 +25,9 @@ from replication.group.driver import Group
 from replication.machine.interface import Role, Steps, failure_reason
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.environment import Clock
+from replication.runtime.pacing import DutyCycle
 from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, spawn
-from replication.storage.throttle import Throttle
 
 _logger = structlog.get_logger("plait.node")
 
@@ -40,10 +39,8 @@ HASH_TIMEOUT_MS = 300_000
 """How long a node may take to hash one batch of replicas."""
 TELL_TIMEOUT_MS = 30_000
 HASH_CHUNK_BYTES = 256 << 10
-WORK_NS = 500_000
-"""How long a node hashes before it pauses. This is less than the smallest disk budget."""
-PAUSE_FACTOR = 4
-"""While there is a disk budget, a pause is this many times as long as the work before it."""
+WORK_PERCENT = 20
+"""Percentage of time for hashing while there is a disk budget. It reads no file, but it keeps writes waiting."""
 
 
 class CompareGroups(Message):
@@ -176,13 +173,14 @@ class ReplicaHashes:
             for state in states:
                 if state is not None:
                     await _until_done(state)
-        pacer = _HashPacer(self._clock, self._groups.throttle)
+        throttle = self._groups.throttle
+        duty_cycle = DutyCycle(self._clock, lambda: 100 if throttle.delay_ms() is None else WORK_PERCENT)
         hashes = []
         for target, state in zip(targets, states, strict=True):
             digest = b""
             problem = ""
             try:
-                digest = await pacer.finish(_hash(_reached(state)))
+                digest = await duty_cycle.finish(_hash(_reached(state)))
             except PlaitError as error:
                 problem = error.message
             except Exception as error:  # a bug in one group must not keep the others from being compared
@@ -241,26 +239,3 @@ def _hash(state: bytes | Steps[bytes]) -> Steps[bytes]:
         digest.update(view[start : start + HASH_CHUNK_BYTES])
         yield
     return digest.digest()
-
-
-class _HashPacer:
-    """Keeps hashing within the disk budget. It reads no file, but a write waits while the event loop is busy."""
-
-    def __init__(self, clock: Clock, throttle: Throttle) -> None:
-        self._clock = clock
-        self._throttle = throttle
-        self._began_ns = clock.monotonic_ns()
-
-    async def finish(self, steps: Steps[bytes]) -> bytes:
-        while True:
-            try:
-                next(steps)
-            except StopIteration as end:
-                digest: bytes = end.value
-                return digest
-            now_ns = self._clock.monotonic_ns()
-            worked_ns = now_ns - self._began_ns
-            if worked_ns > WORK_NS:
-                pause_ns = PAUSE_FACTOR * worked_ns if self._throttle.delay_ms() is not None else 0
-                await self._clock.sleep_until(now_ns + pause_ns)
-                self._began_ns = self._clock.monotonic_ns()
