@@ -15,6 +15,7 @@ from msgspec import msgpack
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.model.comparison_commands import KeepReplica, RequestComparison
+from cluster.model.features import FLOOR
 from node.comparison.hashes import ReplicaHashes
 from node.comparison.report import LISTED_MAX, ComparisonProgress, describe_comparisons
 from node.comparison.sweep import Sweep
@@ -153,7 +154,7 @@ class Comparer:
 
     def _wait_ms(self) -> int | None:
         """Return the time until this node has something to compare, or None if it has nothing planned."""
-        if not self._metadata.replica.ready:
+        if not self._metadata.replica.ready or self._catalogue.features < FLOOR:  # the schedule begins there
             return None
         wait_ms = self._until_all_ms()
         if self._catalogue.comparisons.mismatches:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 
+from cluster.catalogue import command_features  # noqa: F401 - it registers all of the catalogue's commands
 from cluster.consumer_groups import commands as group_commands
 from cluster.model import commands, features
 from cluster.model.nodes import Node
