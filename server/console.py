@@ -20,6 +20,7 @@ from gateways.common.http.policy import ConsolePolicy
 from gateways.http.routes import HttpRoutes
 from node.monitoring.collector import MetricsCollector
 from plait.config.settings import Settings
+from plait.wire.addresses import split_address
 from replication.runtime.environment import Environment
 from server.startup.listeners import is_loopback, resolve_host
 
@@ -70,8 +71,7 @@ def warn_if_open(settings: Settings, listening: dict[str, str], login_required: 
         address = listening.get(name, "")
         if not address:
             continue
-        host_text, _, _ = address.rpartition(":")
-        host = host_text.strip("[]")  # an IPv6 address is in brackets
+        host, _ = split_address(address)
         why = policy_of(settings, host).exposure(login_required)
         if why:
             fix = "give --admin-password-file" + ("" if settings.console == "view" else ", or --console view")

@@ -16,6 +16,7 @@ from gateways.common.http.responses import Refusal, json_response, method_not_al
 from gateways.http.history import INTERVAL_MS, History
 from node.monitoring.health import Health
 from plait.version import __version__
+from plait.wire.addresses import join_address, split_address
 from plait.wire.errors import PlaitError
 from replication.runtime.environment import Environment
 
@@ -71,10 +72,10 @@ class HttpRoutes:
         """Return the console's URL for a listener bound to HOST:PORT, or "" if it is disabled."""
         if self._policy.why_disabled(self._login_required):
             return ""
-        host, _, port = address.rpartition(":")
-        if host in ("0.0.0.0", "[::]"):  # all interfaces
+        host, port = split_address(address)
+        if host in ("0.0.0.0", "::"):  # all interfaces
             host = "localhost"
-        return f"{scheme}://{host}:{port}/"
+        return f"{scheme}://{join_address(host, port)}/"
 
     async def keep_history(self) -> None:
         """Sample the figures for the console's charts, until cancelled."""

@@ -6,13 +6,13 @@ Any client can set any header, so decoding never fails: what is malformed stays 
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
 import msgspec
 from msgspec import Struct
 
+from plait.common.times import format_time
 from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table
 from plait.wire.batch import Record
@@ -24,7 +24,6 @@ from plait.wire.queue_arguments import AMQP_PRIORITY
 DECODED_BYTES_MAX = 1 << 20
 """Maximum size of a header that is decoded. A gateway writes no larger one."""
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_HEADERS = (dead_letters.TIME, dead_letters.FIRST_DELIVERY, delivery.DELIVER_AT, delivery.EXPIRES_AT)
 _TIME_DIGITS_MAX = 19  # as many as a signed 64-bit integer has
 _AMQP_NUMBERS = ("delivery_mode", "priority", "timestamp")
@@ -102,15 +101,6 @@ def decode_fields(record: Record) -> Fields:
         elif field.name == protocols.SQS_TYPES:
             _add_sqs_types(fields, field)
     return fields
-
-
-def format_time(time_ms: int) -> str:
-    """Format Unix milliseconds as an ISO 8601 time in UTC."""
-    try:
-        when = _EPOCH + timedelta(milliseconds=time_ms)
-    except OverflowError:  # a producer's timestamp can be after the year 9999
-        return str(time_ms)
-    return when.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _property(name: str, value: bytes | None) -> Field:

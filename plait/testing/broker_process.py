@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from plait.common.child_process import kill_and_reap
+from plait.wire.addresses import split_address
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
@@ -110,7 +111,7 @@ class BrokerProcess:
         self.address = self.ready["native"]
         self.http = self.ready["http"]
         self.node_id = self.ready["node_id"]
-        self._port = int(self.address.rpartition(":")[2])
+        _, self._port = split_address(self.address)
         return seconds
 
     def start(self) -> float:

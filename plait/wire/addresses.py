@@ -10,8 +10,13 @@ Nothing answers at the address of a deleted pod. librdkafka waits for 30 s, and 
 """
 
 
-def split_address(text: str) -> tuple[str, int]:
-    """Parse "HOST:PORT" or "[IPV6]:PORT" into (host, port). The host may be empty. Raises ValueError."""
+def split_address(text: str, default_port: int | None = None) -> tuple[str, int]:
+    """Parse "HOST:PORT" or "[IPV6]:PORT" into (host, port). The host may be empty. Raises ValueError.
+
+    With `default_port`, the port may be left out.
+    """
+    if default_port is not None and (":" not in text or text.endswith("]")):
+        text = f"{text}:{default_port}"
     host, colon, port = text.rpartition(":")
     if not colon or not port.isascii() or not port.isdigit() or int(port) > PORT_MAX:
         raise ValueError(f"{text!r} is not an address: write HOST:PORT, such as 127.0.0.1:4150")

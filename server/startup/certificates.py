@@ -8,10 +8,11 @@ import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 
 from plait.common.der import authority_key_id_of, issuer_of, subject_of, validity_of
+from plait.common.times import format_time
 from plait.config.settings import Settings, SettingsError
 from plait.wire.tls import TlsCodec, explain, load_certificate
 
@@ -42,7 +43,7 @@ class Contexts:
 
     @property
     def expires(self) -> str:
-        return datetime.fromtimestamp(self.expires_s, UTC).isoformat()
+        return format_time(int(self.expires_s * 1_000), "seconds")
 
 
 @dataclass(frozen=True, slots=True)

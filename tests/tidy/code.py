@@ -21,7 +21,6 @@ ATTRIBUTES_MAX = 29
 
 BANNED_IMPORTS = {
     "time": "use Environment.clock",
-    "datetime": "use Environment.clock; timestamps are milliseconds",
     "random": "use Environment.random (the type is `from random import Random`)",
     "secrets": "use Environment.random",
     "uuid": "use Environment.random",
@@ -75,6 +74,8 @@ BANNED_CALLS = {
 """Calls that the server's packages must not make, and what to do instead."""
 
 BANNED_ATTRIBUTES = {"trio.socket": "use Environment.network", "trio.Path": "use Environment.disk"}
+CLOCK_READS = ("datetime.now", "datetime.utcnow", "datetime.today", "date.today")
+"""The methods of the module `datetime` that read the clock. The rest of it is allowed."""
 
 
 FUNCTION_LINES_MAX = 70
@@ -153,6 +154,8 @@ def environment_bypasses(name: str, text: str) -> Iterator[str]:
             yield f"{name}:{node.lineno}: {called}() is banned in server code: {BANNED_CALLS[called]}"
         elif isinstance(node, ast.Attribute) and (used := _dotted(node)) in BANNED_ATTRIBUTES:
             yield f"{name}:{node.lineno}: {used} is banned in server code: {BANNED_ATTRIBUTES[used]}"
+        elif isinstance(node, ast.Attribute) and ".".join(used.split(".")[-2:]) in CLOCK_READS:
+            yield f"{name}:{node.lineno}: {used} is banned in server code: use Environment.clock"
 
 
 def unexplained_broad_excepts(name: str, text: str) -> Iterator[str]:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from gateways.amqp.management.call import Call, Json, first_or_404
 from gateways.amqp.management.listing import lazy_listing, listing, selector
 from node.broker.overview.results import ConnectionDetails
-from plait.wire.addresses import join_address
+from plait.wire.addresses import join_address, split_address
 from replication.runtime.pacing import paced
 
 DEFAULT_REASON = "Closed via management plugin"
@@ -129,8 +129,8 @@ def _channel_name(connection: ConnectionDetails, channel: Json) -> str:
 
 
 def _peer(connection: ConnectionDetails) -> Json:
-    host, _, port = connection.info.address.rpartition(":")
-    return {"peer_host": host.strip("[]"), "peer_port": int(port)}
+    host, port = split_address(connection.info.address)
+    return {"peer_host": host, "peer_port": port}
 
 
 def _owner(call: Call, connection: ConnectionDetails) -> Json:

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Collection
+from contextlib import suppress
 
 from gateways.common.http.messages import Headers
+from plait.wire.addresses import split_address
 
 
 def host_name(headers: Headers) -> str:
     """Return the Host header in lower case, without its port, brackets or final dot."""
     host = headers.get(b"host", b"").decode("latin-1").lower()
-    name, colon, port = host.rpartition(":")
-    if colon and port.isdigit():
-        host = name
-    return host.removeprefix("[").removesuffix("]").removesuffix(".")
+    with suppress(ValueError):  # a malformed header stays as it is, and so names no trusted host
+        host, _ = split_address(host, default_port=80)
+    return host.removesuffix(".")
 
 
 def is_trusted_host(name: str, allowed: Collection[str]) -> bool:

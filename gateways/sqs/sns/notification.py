@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
-from calendar import isleap, monthrange
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,6 +19,7 @@ from gateways.sqs.message_checks import AttributeValue, checked_attribute
 from gateways.sqs.queue import FIFO_SUFFIX
 from gateways.sqs.request import Params
 from gateways.sqs.sns.resources import invalid, json_object
+from plait.common.times import format_time
 from plait.wire.mapping.sqs import Attribute
 
 SUBJECT = re.compile(r"[^\x00-\x1f\x7f]{1,100}")
@@ -163,25 +163,6 @@ def notification_of(
             )
         dedup_id = sha256(content.message.encode()).hexdigest()
     return Notification(text, content.subject, attributes, group_id, dedup_id)
-
-
-def format_time(time_ms: int) -> str:
-    """Format Unix milliseconds as ISO 8601 in UTC, without `datetime`, which server code may not import."""
-    days, ms = divmod(time_ms, 86_400_000)
-    year = 1970
-    while True:
-        days_in_year = 366 if isleap(year) else 365
-        if days < days_in_year:
-            break
-        days -= days_in_year
-        year += 1
-    for month in range(1, 13):
-        _, days_in_month = monthrange(year, month)
-        if days < days_in_month:
-            break
-        days -= days_in_month
-    time_of_day = f"{ms // 3_600_000:02}:{ms // 60_000 % 60:02}:{ms // 1_000 % 60:02}.{ms % 1_000:03}"
-    return f"{year}-{month:02}-{days + 1:02}T{time_of_day}Z"
 
 
 def _text(content: Content) -> str:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-
 from cyclopts import App
 
 from plait import Client
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit, print_json, print_table
 from plait.cli.common.session import connected
+from plait.common.times import format_time
 
 app = App(name="key", help="Manage access keys for SQS and SNS clients.")
 
@@ -45,7 +44,7 @@ async def list_(client: Client, user: str | None = None, /, *, options: Options 
     if options.json:
         print_json(keys)
     elif keys:
-        rows = [{**key, "created": _format_time(key["created_ms"])} for key in keys]
+        rows = [{**key, "created": format_time(key["created_ms"], "seconds")} for key in keys]
         print_table(rows, ["key_id", "user", "created"])
     else:
         print("no access keys")
@@ -67,7 +66,3 @@ async def delete(
     """
     await client.delete_access_key(key_id, user=user)
     emit(options, {"deleted": key_id}, f"deleted access key {key_id}")
-
-
-def _format_time(time_ms: int) -> str:
-    return datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()

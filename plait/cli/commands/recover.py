@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
 
@@ -19,6 +18,7 @@ from plait.cli.common.session import confirm
 from plait.common import exit_codes
 from plait.common.platforms import unsupported_platform
 from plait.common.progress import Progress
+from plait.common.times import format_time
 from plait.wire.recovery import Outcome, RecoveryFailed, Report, TopicReport
 
 DAMAGE_LINES_MAX = 20
@@ -157,4 +157,4 @@ def _numbers(numbers: Sequence[int]) -> str:
 
 
 def _time(time_ms: int) -> str | None:
-    return f"{datetime.fromtimestamp(time_ms / 1_000, UTC):%Y-%m-%dT%H:%M:%SZ}" if time_ms else None
+    return format_time(time_ms, "seconds") if time_ms else None

@@ -9,8 +9,9 @@ from itertools import accumulate
 
 import msgspec
 
-from plait.browsing.fields import Field, Fields, decode_fields, format_time
+from plait.browsing.fields import Field, Fields, decode_fields
 from plait.common.escaping import escape, escape_bytes
+from plait.common.times import format_time
 from plait.wire.batch import Record
 from plait.wire.headers.dead_letters import shorten_error
 

@@ -18,7 +18,6 @@ from cyclopts import Group, Parameter
 from msgspec.structs import replace
 
 from plait import Client, PeekedMessage, Received, Topic
-from plait.browsing.fields import format_time
 from plait.browsing.scan import Query, ScanPage, scan
 from plait.browsing.search import Search
 from plait.cli.common.message_format import to_json_fields
@@ -32,6 +31,7 @@ from plait.cli.common.warnings import warn_left_out
 from plait.client.queues.browse import Browsable, State
 from plait.common.plural import plural
 from plait.common.progress import Progress
+from plait.common.times import format_time
 
 OpenSource = Callable[[Client], Awaitable[Browsable | Topic]]
 DEFAULT_LIMIT = 20

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from plait.cli.common.output import format_age
 from plait.cli.common.stuck import is_stuck, status_of
 
 Row = dict[str, Any]
@@ -142,7 +143,7 @@ def cells(row: Row) -> dict[str, Any]:
         "backlog": row["backlog"],
         "leased": row["leased"],
         "consumers": row["consumers"],
-        "oldest": _age(row["oldest_age_ms"]),
+        "oldest": format_age(row["oldest_age_ms"] // 1_000) if row["oldest_age_ms"] else None,
         "status": status_of(row["stuck"], is_known=not _is_unknown(row)),
     }
 
@@ -152,12 +153,3 @@ def whole(rate: float | None) -> int | None:
     if rate is None:
         return None
     return max(1, round(rate)) if rate > 0 else 0
-
-
-def _age(age_ms: int | None) -> str | None:
-    if not age_ms:
-        return None
-    for unit, size_ms in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000)):
-        if age_ms >= 2 * size_ms:
-            return f"{age_ms // size_ms}{unit}"
-    return f"{age_ms // 1_000}s"

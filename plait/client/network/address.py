@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
+from plait.wire.addresses import split_address
 from plait.wire.errors import BadRequest
 
 NATIVE_PORT = 4150
@@ -93,15 +95,14 @@ def _parse_credentials(login: str) -> Credentials:
 
 
 def _parse_host(scheme: str, rest: str) -> tuple[str, int]:
-    text, bare = scheme + rest, rest.removesuffix("/") if scheme else rest
-    host, colon, port = bare.rpartition(":")
-    if not colon or bare.endswith("]"):
-        host, port = bare, str(NATIVE_PORT)
-    host = host.removeprefix("[").removesuffix("]")
+    text = scheme + rest
+    bare = rest.removesuffix("/") if scheme else rest
     if "/" in bare or "?" in bare:
         raise BadRequest(
             f"The address {text!r} is not HOST:PORT or {SCHEME}HOST:PORT: remove the URL scheme and path."
         )
-    if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
-        raise BadRequest(f"The address {text!r} is not HOST:PORT with a port from 1 to 65535.")
-    return host, int(port)
+    with suppress(ValueError):
+        host, port = split_address(bare, NATIVE_PORT)
+        if host and port:
+            return host, port
+    raise BadRequest(f"The address {text!r} is not HOST:PORT with a port from 1 to 65535.")

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from itertools import pairwise
 from typing import Protocol
 
+from plait.common.times import format_time
 from plait.tools.backup.archive.errors import BackupInvalid, Damaged
-from plait.tools.backup.archive.format import Checkpoint, format_time
+from plait.tools.backup.archive.format import Checkpoint
 
 NEAR_INTERVALS = 2
 """A checkpoint is near a time if it is older by at most this many backup intervals."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime
 from hashlib import sha256
 from io import BufferedReader, BytesIO
 from pathlib import Path
@@ -16,6 +16,7 @@ import cbor2
 import msgspec
 
 from plait.common.progress import Progress
+from plait.common.times import format_time
 from plait.tools.backup.archive.backends.directory import sync
 from plait.tools.backup.archive.errors import BackupInvalid, abridged
 from plait.wire import Buffer
@@ -171,7 +172,7 @@ def read_pages(directory: Path, section: Section) -> Iterator[bytes]:
 
 
 def format_now() -> str:
-    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return format_time(time.time_ns() // 1_000_000, "seconds")
 
 
 def write_item(file: BinaryIO, item: object) -> None:

@@ -10,8 +10,9 @@ from contextlib import suppress
 
 from msgspec import Struct
 
+from plait.common.times import format_time
 from plait.tools.backup.archive.errors import BackupInvalid, Damaged
-from plait.tools.backup.archive.format import Checkpoint, format_time
+from plait.tools.backup.archive.format import Checkpoint
 from plait.tools.backup.archive.reader import Archive, only_one
 from plait.tools.backup.restore.markers import is_of_cluster
 from plait.wire.backup.operations import Target

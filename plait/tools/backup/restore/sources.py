@@ -16,8 +16,9 @@ from pathlib import Path
 from msgspec import DecodeError, msgpack
 
 from plait.common.progress import Progress
+from plait.common.times import format_time
 from plait.tools.backup.archive.errors import BackupInvalid, Damaged, abridged
-from plait.tools.backup.archive.format import DEFINITIONS_GROUP, Checkpoint, Index, SavedPart, format_time
+from plait.tools.backup.archive.format import DEFINITIONS_GROUP, Checkpoint, Index, SavedPart
 from plait.tools.backup.archive.reader import Archive
 from plait.tools.backup.directory.files import (
     DEFINITIONS,
