@@ -37,7 +37,7 @@ def test_secrets_keep_their_meaning_and_get_a_warning(tmp_path, capsys):
     (file := tmp_path / "secret").write_text("0123456789abcdef \n", "utf-8-sig")
     settings = Settings(cluster_secret_file=str(file))
     assert cluster_secret(settings) == b"0123456789abcdef"
-    assert previous_cluster_secret(settings) == b"\xef\xbb\xbf0123456789abcdef", "as nodes of 0.4 read it"
+    assert previous_cluster_secret(settings) == b""
     admin_password_hash(Settings(admin_password_file=str(file)))
     warning = capsys.readouterr().err
     assert ("with a space" in warning, "0123" in warning) == (True, False)
