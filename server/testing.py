@@ -31,6 +31,7 @@ from node.testing.contents import Definitions
 from node.testing.controls import Controls
 from node.testing.isolation import IsolatingNetwork
 from node.testing.journal import Journal
+from plait.common.text import decode_text
 from plait.config.data_directory import TESTING_LOGS_VARIABLE
 from plait.config.settings import Settings, SettingsError
 from plait.wire.addresses import join_address, split_address
@@ -170,8 +171,10 @@ def _reachable_address(text: str) -> Address:
 
 def _read_definitions(file: str) -> Definitions:
     try:
-        document = tomllib.loads(Path(file).read_text("utf-8-sig")) if file else {}
+        document = tomllib.loads(decode_text(Path(file).read_bytes())) if file else {}
         return msgspec.convert(document, Definitions)
+    except UnicodeDecodeError:
+        raise SettingsError(f"--testing-definitions {file}: save the file as UTF-8") from None
     except (OSError, ValueError, msgspec.ValidationError) as error:
         cause = error.strerror if isinstance(error, OSError) else error
         raise SettingsError(f"--testing-definitions {file}: {cause}") from None

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import BinaryIO
 
-from plait.config.values import decode_text
+from plait.common.text import decode_text
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import PASSWORD_BYTES_MAX
 

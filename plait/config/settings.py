@@ -17,8 +17,9 @@ from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import Meta, Struct
 
+from plait.common.text import decode_text
 from plait.config.paths import expand_home
-from plait.config.values import BOOLEANS, UTF16_MARKS, format_size, parse_seconds, parse_size
+from plait.config.values import BOOLEANS, format_size, parse_seconds, parse_size
 from plait.wire.addresses import PORT_MAX, split_address
 from plait.wire.setting_limits import RECORD_BYTES_MAX
 
@@ -633,8 +634,7 @@ def _from_file(path: str, known: Sequence[Field]) -> Supplied:
 
     try:
         with open(expand_home(path), "rb") as file:
-            data = file.read()
-        document = tomllib.loads(data.decode("utf-16" if data.startswith(UTF16_MARKS) else "utf-8-sig"))
+            document = tomllib.loads(decode_text(file.read()))
     except OSError as error:
         raise SettingsError(f"cannot read the settings file {path}: {error.strerror}") from None
     except UnicodeDecodeError as error:

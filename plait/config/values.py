@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import re
+
+from plait.common.text import decode_text as decode_text
 
 NUMBER = r"(\d+(?:\.\d+)?|\.\d+)"
 VALUE_MAX = (1 << 63) - 1
@@ -31,17 +32,7 @@ SIZE_UNITS = {"": 1, "b": 1} | {
 }
 SIZE = re.compile(rf"\s*{NUMBER}\s*([A-Za-z]*)\s*")
 
-UTF16_MARKS = (b"\xff\xfe", b"\xfe\xff")
-"""The byte order marks with which Windows PowerShell, among others, begins a text file."""
 BOOLEANS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
-
-
-def decode_text(data: bytes) -> str:
-    """Decode a file as editors and shells save it: UTF-8 or UTF-16, without its byte order mark.
-
-    Raises UnicodeDecodeError.
-    """
-    return data.decode(json.detect_encoding(data))  # not JSON, but this tells the encodings apart
 
 
 def parse_duration_ms(text: str) -> int:

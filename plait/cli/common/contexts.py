@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-from codecs import BOM_UTF8
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from plait.common.exit_codes import print_error
+from plait.common.text import decode_text
 
 
 class ContextError(Exception):
@@ -60,7 +60,9 @@ def load_contexts() -> Contexts:
     if not path.is_absolute() or not os.path.exists(path):
         return Contexts()
     try:
-        saved = msgspec.json.decode(path.read_bytes().removeprefix(BOM_UTF8), type=Contexts)
+        saved = msgspec.json.decode(decode_text(path.read_bytes()), type=Contexts)
+    except UnicodeDecodeError:
+        raise ContextError(f"cannot read the contexts in {path}: save the file as UTF-8") from None
     except (OSError, ValueError, msgspec.DecodeError) as error:
         cause = error.strerror if isinstance(error, OSError) else error
         raise ContextError(f"cannot read the contexts in {path}: {cause}; repair or delete the file") from None

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from plait.common.exit_codes import print_error
+from plait.common.text import decode_text
 from plait.config.password_file import read_password_file, space_warning
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import hash_password
@@ -65,7 +66,7 @@ class DefinitionsFile:
         self._name = name
         self._root: yaml.Node | None = None
         try:
-            self.content = self._parse(data.decode(json.detect_encoding(data)))
+            self.content = self._parse(decode_text(data))
         except yaml.MarkedYAMLError as error:
             line = error.problem_mark.line + 1 if error.problem_mark else 1
             text = ", ".join(filter(None, (error.context, error.problem)))

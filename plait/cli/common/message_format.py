@@ -19,12 +19,13 @@ import trio
 from plait import Leased, Message, PeekedMessage, Received
 from plait.common.escaping import escape_json
 from plait.common.exit_codes import print_error
-from plait.config.values import UTF16_MARKS
 from plait.wire.batch.builder import check_timestamp
 
 READ_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20
 """Maximum line length, equal to the highest possible `max_record_bytes`."""
+UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+"""Lines are published as bytes, and may be binary. So the input is not decoded, and UTF-16 is refused."""
 MESSAGE_FIELDS = frozenset({"value", "value_base64", "key", "key_base64", "headers", "timestamp_ms"})
 BROKER_FIELDS = frozenset({"partition", "offset", "deliveries"})
 """Printed by `consume --json` and ignored without a warning, because the broker assigns them."""

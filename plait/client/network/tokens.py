@@ -10,8 +10,8 @@ from functools import partial
 
 import anyio
 
+from plait.common.text import decode_text
 from plait.config.paths import expand_home
-from plait.config.values import decode_text
 from plait.wire.errors import AuthenticationFailed, BadRequest, Unavailable
 from plait.wire.passwords import TOKEN_CHARACTERS_MAX
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from pathlib import Path
 
-from plait.config.values import decode_text
+from plait.common.text import decode_text
 from plait.tools.mirror.endpoint import Endpoint
 from plait.wire.errors import BadRequest
 
@@ -45,11 +44,13 @@ _JAAS_FIELD = re.compile(r"""\b(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\
 
 def read_properties(path: str) -> dict[str, str]:
     try:
-        data = Path(path).read_bytes()
+        text = decode_text(Path(path).read_bytes())
     except OSError as error:
         raise BadRequest(f"cannot read {path}: {error.strerror}") from None
+    except UnicodeDecodeError:  # the exception holds the file's passwords
+        raise BadRequest(f"{path} is not text in UTF-8; save it as UTF-8") from None
     # A final backslash continues a line. Java would take a space after it as an escape, which nobody means.
-    lines = re.sub(r"\\[ \t]*\r?\n[ \t]*", "", _decode(data, path)).splitlines()
+    lines = re.sub(r"\\[ \t]*\r?\n[ \t]*", "", text).splitlines()
     properties = {}
     for line in lines:
         if match := _PROPERTY.fullmatch(line):
@@ -57,14 +58,6 @@ def read_properties(path: str) -> dict[str, str]:
             if name.startswith(_CONNECTION_PREFIXES):
                 properties[name] = _without_quotes(name, value, path)
     return _from_java(properties)
-
-
-def _decode(data: bytes, path: str) -> str:
-    with suppress(UnicodeError):
-        return decode_text(data)
-    if b"\0" in data:
-        raise BadRequest(f"{path} is not text; save it as UTF-8")
-    return data.decode("iso-8859-1")  # the encoding in which Java reads such a file
 
 
 def _without_quotes(name: str, value: str, path: str) -> str:

@@ -4,10 +4,12 @@ import os
 
 import pytest
 
+from plait.cli.common import contexts
 from plait.cli.common.message_format import LineInvalid, LineReader
 from plait.config.settings import Settings, SettingsError, load
 from server.startup.admin_password import admin_password_hash
 from server.startup.secret import cluster_secret, previous_cluster_secret
+from server.testing import _read_definitions
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -24,6 +26,23 @@ def test_a_wrong_settings_file_names_the_cause(tmp_path, data, cause):
     (file := tmp_path / "plait.toml").write_bytes(data)
     with pytest.raises(SettingsError, match=cause):
         load(["--config", str(file)], {})
+
+
+def test_contexts_and_test_definitions_are_decoded_like_settings(tmp_path, monkeypatch):
+    file = tmp_path / "file"
+    monkeypatch.setattr(contexts, "contexts_path", lambda: file)
+    for read, text in (
+        (contexts.load_contexts, '{"current": "é"}'),
+        (lambda: _read_definitions(str(file)), "# é\r\n[queues.orders]\r\n"),
+    ):
+        file.write_bytes(text.encode())
+        clean = read()
+        for encoding in ("utf-8-sig", "utf-16"):
+            file.write_bytes(text.encode(encoding))
+            assert read() == clean
+        file.write_bytes(text.encode("cp1252"))
+        with pytest.raises((contexts.ContextError, SettingsError), match="save the file as UTF-8"):
+            read()
 
 
 def test_a_tilde_is_the_home_directory_unless_data_is_already_there(tmp_path, monkeypatch):

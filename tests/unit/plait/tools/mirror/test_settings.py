@@ -117,7 +117,10 @@ def test_a_space_after_the_other_brokers_password_is_named(tmp_path, capsys):
     assert "ends with a space" in capsys.readouterr().err
 
 
-def test_latin_1_and_a_space_after_a_backslash_are_read(tmp_path):
+def test_a_space_after_a_backslash_is_read_and_latin_1_is_named(tmp_path):
     text = '# für Prod\nsasl.jaas.config=Module required \\ \n  username="app" \\\t\r\n  password="pä";\n'
-    (tmp_path / "file").write_bytes(text.encode("iso-8859-1"))
+    (tmp_path / "file").write_bytes(text.encode())
     assert read_properties(str(tmp_path / "file")) == {"sasl.username": "app", "sasl.password": "pä"}
+    (tmp_path / "file").write_bytes(text.encode("iso-8859-1"))
+    with pytest.raises(BadRequest, match="save it as UTF-8"):
+        read_properties(str(tmp_path / "file"))
