@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-from plait.common.text import decode_text as decode_text
-
 NUMBER = r"(\d+(?:\.\d+)?|\.\d+)"
 VALUE_MAX = (1 << 63) - 1
 """Largest number of bytes or milliseconds."""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from plait.common.text import decode_text
 from plait.config.settings import Settings, SettingsError
-from plait.config.values import decode_text
 
 SECRET_CHARACTERS_MIN = 16
 """A shorter secret could be brute-forced."""

@@ -20,8 +20,9 @@ from plait.cli.common.output import emit, print_json, print_line
 from plait.cli.common.session import interrupting_signals, report_error, with_client
 from plait.common import exit_codes
 from plait.common.plural import plural
+from plait.common.times import format_time
 from plait.tools.backup.archive.errors import abridged
-from plait.tools.backup.archive.format import Checkpoint, format_time
+from plait.tools.backup.archive.format import Checkpoint
 from plait.tools.backup.directory.files import FORMAT, Manifest
 from plait.wire import Buffer
 from plait.wire.backup.operations import Cluster

@@ -16,8 +16,9 @@ from contextlib import contextmanager
 from msgspec import Struct
 from msgspec.structs import replace
 
+from plait.common.times import format_time
 from plait.tools.backup.archive.errors import BackupInvalid, Damaged, StoreFailed, abridged
-from plait.tools.backup.archive.format import Checkpoint, format_time
+from plait.tools.backup.archive.format import Checkpoint
 from plait.tools.backup.archive.reader import Archive, archives_in
 from plait.tools.backup.archive.store import Store
 from plait.tools.backup.directory.files import Manifest
