@@ -42,7 +42,7 @@ from cluster.model.commands import (
     SetHomes,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
-from cluster.model.features import FEATURES, LEVEL_7, LEVEL_9, LEVEL_10
+from cluster.model.features import FEATURES
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.redis_key_commands import KeyCommand, RewindTime
 from cluster.model.subscription_commands import SubscriptionCommand
@@ -67,6 +67,7 @@ from node.metadata.controller import Controller, ControllerSettings
 from node.metadata.coordinator_count import default_coordinators, warn_if_coordinators_differ
 from node.metadata.emptied_node import FIRST_NODE, EmptiedNodeWatch, check_not_second_cluster
 from node.metadata.feature_upgrade import FeatureUpgrader
+from node.metadata.floor import refuse_old_peers
 from node.metadata.host import Shard, declare_shards, other_hosts
 from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
 from node.metadata.join import SHARD, JoinHandler, ask_members, join_cluster
@@ -194,6 +195,7 @@ class Node:
         self.scheduler = ActorScheduler(environment.clock, self._actor_failed, environment.turn)
         self._key: ClusterKey | None = None
         self._is_new = False
+        self._serves_catalogue = False
         self._is_on_copy = False
         self._emptied_watch: EmptiedNodeWatch | None = None
         self._peer = settings.peer
@@ -546,14 +548,6 @@ class Node:
 
     # assembly
 
-    def _background_delay_ms(self) -> int | None:
-        """Return by how much background disk work may delay writes, or None for no limit.
-
-        The limit needs LEVEL_9, because older leaders do not say when a commit waits for their snapshot.
-        """
-        catalogue = self.metadata.catalogue
-        return catalogue.settings.background_delay_ms if catalogue.features >= LEVEL_9 else None
-
     async def _open_catalogue(self) -> None:
         settings = self._settings
         environment = self._environment
@@ -568,10 +562,10 @@ class Node:
         self.health.metadata = metadata
         self._live_copy.was_removed = metadata.catalogue.node_was_removed
         self.clock_monitor.voters = self._other_hosts
-        # Full WAL files may be kept as segments only from level 7 on, because older releases cannot read them.
-        self.store.keep_wal_files(lambda: metadata.catalogue.features_used >= LEVEL_7)
+        # Until then, the node can go back to a release that cannot read WAL files as segments.
+        self.store.keep_wal_files(lambda: metadata.has_reached_floor)
         self.store.stagger_rotation(identity.node_id)
-        self.store.throttle.delay_ms = self._background_delay_ms
+        self.store.throttle.delay_ms = lambda: metadata.catalogue.settings.background_delay_ms
         self.groups = GroupRegistry(
             environment,
             self.scheduler,
@@ -719,7 +713,7 @@ class Node:
             catalogue,
             lambda: (metadata.node_id, metadata.incarnation),
             metadata.leader_hints.min_live_incarnation,
-            lambda: metadata.replica.ready,
+            lambda: metadata.leads_above_floor,
             metadata.submit_nowait,
             self._auto_deleter.delete,
             is_up,
@@ -789,7 +783,6 @@ class Node:
             peers,
             incarnation,
             self.pressure,
-            lambda: metadata.catalogue.features,
         )
         self.forwarder = forwarder
         rpc_server = RpcServer(peers, replicas, deleted)
@@ -913,9 +906,10 @@ class Node:
         if replica.group is not None:
             self._reassigner.on_leadership(replica.group, replica.ready)
             self._leader_balancer.on_leadership(replica.group, replica.ready)
-        self._controller.on_leadership(replica.ready)
+        self._serves_catalogue = self.metadata.leads_above_floor
+        self._controller.on_leadership(self._serves_catalogue)
         self._exclusives.reconcile()
-        self._ephemeral_subscriptions.on_leadership(replica.ready)
+        self._ephemeral_subscriptions.on_leadership(self._serves_catalogue)
         self._feature_upgrader.reconcile()
         self._comparer.reconcile()
 
@@ -926,10 +920,11 @@ class Node:
             # The peer links take the setting as the time by which it exceeds their default.
             self.peers.extend_silence(self.metadata.catalogue.settings.silence_ms - SILENCE_MS_DEFAULT)
         catalogue = self.metadata.catalogue
-        if catalogue.features >= LEVEL_9:
-            self.peers.hosts.set_hosts(catalogue.hosts_by_node())
-        self.peers.can_say_goodbye = catalogue.features >= LEVEL_10
+        self.peers.hosts.set_hosts(catalogue.hosts_by_node())
+        if self._serves_catalogue != self.metadata.leads_above_floor:
+            self._on_catalogue_leadership()
         if result is None or isinstance(result.value, ClusterNode):  # a node's record has changed
+            refuse_old_peers(catalogue, self.peers)
             self._peer_addresses.reconcile(self.metadata.catalogue)
             self._leader_balancer.reconcile()
             self._controller.reconcile()
@@ -997,7 +992,7 @@ class Node:
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
             self._attachments.reconcile()
             self.replicas.coordinators.on_partitions_added()
-        if result is None or isinstance(result.command, ChangeClusterSettings | ActivateFeatures):
+        if result is None or isinstance(result.command, ChangeClusterSettings):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()
 
@@ -1014,8 +1009,6 @@ class Node:
         """
         metadata = self.metadata
         strings = self.replicas.string_replica
-        if metadata.catalogue.features < LEVEL_7:
-            return
         if metadata.replica.ready and self.clock.status.must_rewind(
             metadata.catalogue.log_time_ms, self.clock.wall_ms()
         ):

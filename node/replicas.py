@@ -48,7 +48,7 @@ from cluster.model.definition_commands import (
     PutPolicy,
     PutVirtualHost,
 )
-from cluster.model.features import LEVEL_9, LEVEL_11
+from cluster.model.features import LEVEL_11
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import ends_with_node
@@ -557,7 +557,7 @@ class Replicas:
         members = initial_membership(assignment, replica)
         is_new = log.last_index == 0
         await self.groups.open(group_id, replica.replica, partition, members, eager=eager)
-        if eager and is_new and self._catalogue.features >= LEVEL_9:  # older nodes would drop the vote request
+        if eager and is_new:
             partition.group.campaign_now()
 
     async def _reconcile_strings(self, group_id: int) -> None:

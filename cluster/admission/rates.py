@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from plait.common.token_bucket import NS_PER_S
-from plait.common.token_bucket import TokenBucket as TokenBucket
 from replication.runtime.environment import NS_PER_MS
 
 DRAIN_DECAY_NS = NS_PER_S

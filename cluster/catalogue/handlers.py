@@ -21,6 +21,7 @@ from cluster.catalogue.machine import (
 from cluster.model.account_commands import AccountCommand
 from cluster.model.commands import (
     ActivateFeatures,
+    ActivateWithoutOldNodes,
     AddNode,
     AddShard,
     AllocateProducers,
@@ -100,6 +101,9 @@ def _apply(catalogue: Catalogue, command: Command) -> Value:
         return _bootstrap(catalogue, command)
     if not catalogue.cluster_id:
         raise Unavailable("the cluster is not bootstrapped yet; nothing was done; try again")
+    if isinstance(command, ActivateWithoutOldNodes):  # it precedes its own level
+        _activate_without_old_nodes(catalogue, command)
+        return None
     needed = _check_command_level(catalogue, command)
     match command:
         case RestoreTopic():
@@ -198,6 +202,16 @@ def _bootstrap(catalogue: Catalogue, command: Bootstrap) -> str:
 def _activate_features(catalogue: Catalogue, command: ActivateFeatures) -> None:
     if command.features > catalogue.features_supported:
         raise Unavailable(f"not every node supports feature level {command.features}; nothing was changed")
+    _raise_level(catalogue, command)
+
+
+def _activate_without_old_nodes(catalogue: Catalogue, command: ActivateWithoutOldNodes) -> None:
+    if not catalogue.only_old_nodes_lack(command.features, command.floor):
+        raise Unavailable(f"not every node supports feature level {command.features}; nothing was changed")
+    _raise_level(catalogue, command)
+
+
+def _raise_level(catalogue: Catalogue, command: ActivateFeatures) -> None:
     if command.features > catalogue.features_used:
         raised_ms = catalogue.bump_version(command.log_time_ms)
         catalogue.comparisons.on_level_raised(catalogue.features_used, command.features, raised_ms)

@@ -269,8 +269,13 @@ class Catalogue:
 
     @property
     def features_supported(self) -> int:
-        """The highest feature level that all nodes support."""
-        return self.node_table.features
+        """The highest feature level that all nodes support. One that lacks the active level cannot return."""
+        return max(self.node_table.features, self.features_used)
+
+    def only_old_nodes_lack(self, needed: int, floor: int) -> bool:
+        """Return whether the cluster is below `floor`, as is each of its nodes that lacks the level `needed`."""
+        has_node_between = any(floor <= node.features < needed for node in self.nodes())
+        return self.features_used < floor and not has_node_between
 
     def nodes_below(self, needed: int) -> list[str]:
         """Name the hosts whose version lacks a feature level."""

@@ -310,6 +310,16 @@ class ActivateFeatures(Struct, frozen=True):
     log_time_ms: int
 
 
+@command(CATALOGUE, 480, since=11)
+class ActivateWithoutOldNodes(ActivateFeatures, frozen=True):
+    """Raise a cluster that is below `floor`, although some nodes have last run a release below it.
+
+    Those nodes are refused in any case, and may be lost for good. They can return with the new version.
+    """
+
+    floor: int
+
+
 @command(CATALOGUE, 435, since=9)
 class ChangeMirrors(Struct, frozen=True):
     """Change the records of the mirrors, which copy queues and topics from or to another broker."""

@@ -75,6 +75,7 @@ FEATURES = 11
 """
 FLOOR = 10
 """The level of the last release. Below it, a node runs only the catalogue, and serves no client."""
+FLOOR_RELEASE = "0.5.0"
 FIRST_FEATURE = 0
 """The level of a cluster that has activated none yet, and of the commands that need none."""
 LEVEL_3 = 3

@@ -99,12 +99,6 @@ class Rules(Struct, frozen=True, kw_only=True):
             return min(amqp_priority, self.highest_priority)
         return min(amqp_priority, max_priority)
 
-    def scaled_priority_level(self, amqp_priority: int, max_priority: int) -> int:
-        """Like `priority_level`, but scaled to 0 to 9, for a cluster with nodes that know only those levels."""
-        highest = self.highest_priority
-        scaled = min(amqp_priority, highest) * PRIORITY_MAX // highest
-        return min(scaled, max_priority)
-
 
 NO_RULES = Rules()
 

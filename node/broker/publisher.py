@@ -131,7 +131,6 @@ class Publisher(BrokerService):
         except PlaitError as error:
             return rejected(error)
         timestamps = valid_timestamps(topic.settings, self._forwarder.scheduler.clock.wall_ms)
-        features = self._catalogue.features
         # A record for a compacted topic can both lack a key and have an invalid timestamp. Kafka reports the key
         # first. So `needs_keys` makes the timestamp check skip records without a key, which the leader refuses.
         needs_keys = timestamps is not None and is_compacted(topic.settings)
@@ -141,7 +140,6 @@ class Publisher(BrokerService):
             batch,
             header,
             limits,
-            features,
             timestamps=timestamps,
             needs_keys=needs_keys,
             origins=origins,

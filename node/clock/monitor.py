@@ -26,7 +26,6 @@ from replication.runtime.peer_messages import Message, parse
 from replication.runtime.promise import Promise, resolved
 
 CHANNEL = "clock"
-"""Peer channel. A node of an older version refuses it, so its clock is not counted."""
 CHECK_MS = 1_000
 COMPARE_MS = 5_000
 """Interval between comparisons while nothing is wrong. Otherwise every check compares."""

@@ -25,7 +25,6 @@ import structlog
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from cluster.model.features import LEVEL_6
 from node.delivery.inflight_window import InflightWindow
 from node.delivery.lease_owners import is_connection, is_node_owner
 from node.delivery.record_state import HELD, READY
@@ -250,11 +249,11 @@ class Dispatcher:
         if (consumer := self.find(consumer_id)) is not None:
             self._timed_out[consumer_id] = consumer
 
-    def report_timeouts(self, features: Callable[[], int]) -> None:
+    def report_timeouts(self) -> None:
         """Report lease timeouts to consumers as an empty delivery, so that unresponsive ones can be paused."""
         while self._timed_out:
             _, consumer = self._timed_out.popitem()
-            if features() >= LEVEL_6 and not consumer.detached:
+            if not consumer.detached:
                 consumer.deliver([])
 
     def resume(self) -> None:

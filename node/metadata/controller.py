@@ -23,7 +23,6 @@ import structlog
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.commands import Command, Reassign, RemoveNode, SetLiveness
-from cluster.model.features import LEVEL_9
 from cluster.model.move_commands import ExplainedMove
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Assignment
@@ -166,7 +165,7 @@ class Controller(Actor):
 
     def _survey_if_due(self, now_ns: int) -> None:
         percent = self._catalogue.settings.load_imbalance_percent  # None turns off balancing by load
-        if percent is None or self._catalogue.features < LEVEL_9:
+        if percent is None:
             self._survey = no_survey()
             self._surveyed_ns = None
             return
@@ -289,7 +288,7 @@ class Controller(Actor):
         self._survey.count_as_moved(group, assignment.nodes, nodes, self._catalogue.host_of)
         places = [[node, int(votes)] for node, votes in move.placements]
         # ExplainedMove is a Reassign that also records its reason. `_submit` fills in `log_time_ms`.
-        if group == METADATA_GROUP or self._catalogue.features < LEVEL_9:
+        if group == METADATA_GROUP:
             self._propose(Reassign(group, assignment.epoch, places, renew=[], log_time_ms=0))
         else:
             self._propose(

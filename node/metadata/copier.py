@@ -134,7 +134,7 @@ class CatalogueCopier:
         )
         try:
             head, payload = await request.wait()
-        except PlaitError:  # includes older nodes, which do not serve the channel
+        except PlaitError:
             self._reported_leader = 0
             return
         changes = CatalogueChanges.from_head(head)

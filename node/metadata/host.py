@@ -11,7 +11,6 @@ from msgspec import Struct
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.commands import SetShards
-from cluster.model.features import LEVEL_7
 from node.metadata.service import JOIN_RETRY_MS, Metadata
 from plait.wire.errors import BadRequest, PlaitError
 from replication.runtime.environment import Clock
@@ -48,10 +47,6 @@ async def declare_shards(metadata: Metadata, shard: Shard, clock: Clock) -> None
     if this_node.shard != 0 or is_unchanged:
         return
     while True:
-        if metadata.catalogue.features < LEVEL_7:
-            raise BadRequest(
-                f"--shards {shard.count} needs this version on every node; start without it and finish the upgrade"
-            )
         try:
             await metadata.submit(SetShards(this_node.node_id, shard.count, clock.wall_ms(), shard.native))
             return

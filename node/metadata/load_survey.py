@@ -30,7 +30,6 @@ from replication.runtime.promise import Promise, spawn
 from replication.storage.store import Store
 
 CHANNEL = "load"
-"""Peer channel. Needs feature level 9."""
 SHARD_TIMEOUT_MS = 1_000
 HOST_TIMEOUT_MS = 2_000
 NEGLIGIBLE_BYTES = 16 * 1024

@@ -9,7 +9,6 @@ callers read their own writes.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -40,10 +39,11 @@ from cluster.model.commands import (
     DeleteTopic,
     RegisterNode,
     ResizeTopic,
+    decode_command,
     encode_command,
 )
 from cluster.model.definition_commands import ChangeClusterSettings
-from cluster.model.features import LEVEL_7, LEVEL_9
+from cluster.model.features import FIRST_FEATURE, FLOOR
 from cluster.model.level_rules import level_of
 from cluster.model.nodes import Node
 from cluster.model.spread_commands import spread
@@ -55,6 +55,7 @@ from cluster.model.topic_settings import (
     settings_from,
 )
 from node.metadata.copier import CatalogueCopier
+from node.metadata.floor import LeadsToFloor, why_below_floor
 from node.metadata.misplaced import misplaced_groups
 from node.metadata.quorum import Quorum, quorum_of
 from node.metadata.rpc import CatalogueRpc
@@ -106,7 +107,7 @@ class Metadata:
         self.leader_hints = LeaderHints(self.catalogue, self.outages.lost_majority)
         self.unreachable_nodes = self.outages.unreachable_nodes
         # A leader's catalogue is current, so its refusal can be final.
-        gate = LogGate(lambda: self.catalogue.features, _payload_level, self.catalogue.level_error)
+        gate = LogGate(lambda: self.catalogue.features, payload_level, self.catalogue.level_error)
         # The lambda looks up `on_role_change` at each call, because that callback is set later.
         self.replica = CommandReplica(
             scheduler, "metadata", self, self.leader_hints.refusal, lambda: self.on_role_change(), gate
@@ -164,6 +165,15 @@ class Metadata:
         return self.copier.leader
 
     @property
+    def has_reached_floor(self) -> bool:
+        return self.catalogue.features_used >= FLOOR
+
+    @property
+    def leads_above_floor(self) -> bool:
+        """Whether this node leads the catalogue, and may propose any command."""
+        return self.replica.ready and self.has_reached_floor
+
+    @property
     def is_being_rebuilt(self) -> bool:
         """Whether the local catalogue must not be trusted until the leader's snapshot has replaced it."""
         group = self.replica.group
@@ -174,7 +184,7 @@ class Metadata:
     async def join(self, registration: RegisterNode) -> None:
         """Initialize the cluster if it is new, and record in the catalogue that this node has started.
 
-        Retries until the local catalogue has the record and all features that every node supports are enabled.
+        Retries until the local catalogue has the record, the floor, and all features that every node supports.
         Raises StorageDamaged, or AlreadyExists if a later start is already recorded or the node was removed.
         """
         next_warning_ns = self._clock.monotonic_ns() + JOIN_WARN_INTERVAL_MS * 1_000_000
@@ -187,7 +197,7 @@ class Metadata:
                 await self._bootstrap_if_needed()
                 node = await self.submit(replace(registration, log_time_ms=self._clock.wall_ms()))
                 # Wait for node/metadata/feature_upgrade.py to raise the feature level.
-                while self.catalogue.features < self.catalogue.features_supported:
+                while self.catalogue.features_used < max(FLOOR, self.catalogue.features_supported):
                     await self.wait_for_version(self.catalogue.version + 1)
             except PlaitError as error:
                 if not error.retriable:
@@ -195,7 +205,9 @@ class Metadata:
                 now_ns = self._clock.monotonic_ns()
                 if now_ns >= next_warning_ns:
                     next_warning_ns = now_ns + JOIN_WARN_INTERVAL_MS * 1_000_000
-                    _logger.warning("waiting for a majority of the nodes", why=error.message)
+                    _logger.warning(
+                        "waiting for a majority of the nodes", why=why_below_floor(self.catalogue) or error.message
+                    )
                 await self._clock.sleep_until(now_ns + JOIN_RETRY_MS * 1_000_000)
             else:
                 assert isinstance(node, Node)
@@ -221,7 +233,7 @@ class Metadata:
         command = CreateTopic(*fields)
         if is_local and self.catalogue.is_led_where_declared(name, declared):
             command = CreateLocalTopic(*fields, owner, self.catalogue.host_of(self.node_id))
-        elif owner and self.catalogue.features >= LEVEL_7:
+        elif owner:
             command = CreateOwnedTopic(*fields, owner)
         # Skip the command if the topic certainly exists with these settings already.
         existing = self.catalogue.existing_topic(command) if self.catalogue.topic(name) else None
@@ -347,10 +359,8 @@ class Metadata:
         if leader := self._remote_leader():
             await self._catch_up(leader)
         else:
-            is_confirmed = False
-            if self.catalogue.features >= LEVEL_9:
-                # Try asking only the voters. Unlike ReadIndex, that does not wake an idle Raft group.
-                is_confirmed = await self._voter_reads.confirm().wait()
+            # Try asking only the voters. Unlike ReadIndex, that does not wake an idle Raft group.
+            is_confirmed = await self._voter_reads.confirm().wait()
             if not is_confirmed:
                 await self.replica.read_index().wait()
         self._last_barrier_ns = max(self._last_barrier_ns, began_ns)
@@ -372,7 +382,7 @@ class Metadata:
         result is then False until a read barrier has succeeded.
         """
         group = self.replica.group
-        if self.catalogue.features < LEVEL_9 or self.copier.is_copying:
+        if self.copier.is_copying:
             return False
         if group is None or not group.leader_node or group.needs_snapshot:
             return False
@@ -393,16 +403,9 @@ class Metadata:
 
     def _reach_version(self, version: int) -> Promise[None]:
         """Resolve once the local catalogue has `version`, for a peer that waits for this node."""
-
-        async def catch_up() -> None:
-            if self.catalogue.features < LEVEL_9:  # an older leader may send its commit index only on request
-                with suppress(PlaitError):
-                    await self.read_barrier()
-            await self.wait_for_version(version)
-
         if not self.incarnation:  # this node has not registered yet
             return rejected(Unavailable(f"node {self.node_id} is starting, and catches up before it serves"))
-        return spawn(self._tasks, "catalogue/catch up", catch_up())
+        return spawn(self._tasks, "catalogue/catch up", self.wait_for_version(version))
 
     def may_be_behind(self) -> bool:
         """Return whether the local catalogue may lack changes that were made while this node was away.
@@ -431,7 +434,7 @@ class Metadata:
         cause = f"the catalogue's leader, node {leader}, did not answer"
         try:
             # A witness tells the leader this replica's Raft term, which may save it a round of heartbeats.
-            witness = witness_of(self.replica.group) if self.catalogue.features >= LEVEL_9 else None
+            witness = witness_of(self.replica.group)
             progress = await self._rpc.read(leader, witness)
             cause = f"node {self.node_id} is behind the catalogue's leader"
             await self._wait_for(progress)
@@ -502,11 +505,10 @@ class Metadata:
         Nodes read some data, such as users, without a read barrier. After a change of such data (`ReadLocally`),
         also wait until every connected node has applied it.
         """
-        if self.catalogue.features >= LEVEL_9:
-            # Create and resize topics with the newer commands, which place replicas more evenly.
-            command = spread(command)
-        # The leader may run an older release, whose gate lets through what it does not know.
-        await self.require_level(feature_to_propose(command))
+        command = spread(command)  # creates and resizes topics with the commands that place replicas evenly
+        if not isinstance(command, LeadsToFloor):
+            # The leader may run an older release, whose gate lets through what it does not know.
+            await self.require_level(max(FLOOR, feature_to_propose(command)))
         leader = self._remote_leader()
         payload = encode_command(command)
         began_ns = self._clock.monotonic_ns()
@@ -522,7 +524,7 @@ class Metadata:
             value = result.value
             error = result.error
         self._last_barrier_ns = max(self._last_barrier_ns, began_ns)  # a command is as good as a read barrier
-        if isinstance(command, ReadLocally) and self.catalogue.features >= LEVEL_9:
+        if isinstance(command, ReadLocally):
             await self.visibility.wait()
         if error is not None:
             raise error
@@ -544,8 +546,6 @@ class Metadata:
         """
         if witness is not None and is_confirmed_by(self.replica.group, witness):
             return resolved(self.catalogue.version)
-        if self.catalogue.features < LEVEL_9:
-            return self._version_once_confirmed(is_confirmed=False)
         return self._voter_reads.confirm().and_then(self._version_once_confirmed)
 
     def _version_once_confirmed(self, is_confirmed: bool) -> Promise[int]:
@@ -574,8 +574,10 @@ class Metadata:
             )
 
 
-def _payload_level(payload: bytes) -> int:
-    return level_of(CATALOGUE_LEVELS, CATALOGUE.read_list(payload))
+def payload_level(payload: bytes) -> int:
+    if isinstance(decode_command(payload), LeadsToFloor):
+        return FIRST_FEATURE
+    return max(FLOOR, level_of(CATALOGUE_LEVELS, CATALOGUE.read_list(payload)))
 
 
 def _declarable(settings: dict[str, Any]) -> dict[str, Any]:

@@ -18,7 +18,6 @@ from cluster.catalogue.machine import Catalogue
 from cluster.model.account_commands import AccountCommand
 from cluster.model.commands import ChangeTopic, Command, ResizeTopic
 from cluster.model.definition_commands import Bind, DeclareExchange, Definition
-from cluster.model.features import LEVEL_6
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
@@ -27,7 +26,6 @@ from replication.runtime.peer_messages import Message, acknowledged, parse
 from replication.runtime.promise import Promise
 
 CHANNEL = "catalogue-version"
-"""Peer channel. Needs feature level 6."""
 CATCH_UP_MS = 5_000
 """Time limit for a node's catalogue to catch up with a version."""
 
@@ -95,8 +93,6 @@ class CatalogueVisibility:
 
     async def wait(self) -> None:
         """Wait for every connected node. One that fails to answer is skipped, so it cannot block the cluster."""
-        if self._catalogue.features < LEVEL_6:
-            return
         version = self._catalogue.version
         calls = {
             node: self._peers.call(node, CHANNEL, AwaitVersion(version).to_head(), timeout_ms=CATCH_UP_MS)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
+from node.metadata.floor import why_below_floor
 from node.monitoring.setup import NodeSetup
 from plait.wire.addresses import join_address
 
@@ -80,6 +81,8 @@ class Health:
             failures.append(copy_waits)
         if self.stage in (CONNECTING, REGISTERING):  # the status cannot show these until the node has joined
             failures += [f"{problem.cause}; {problem.fix}" for problem in self.setup.problems]
+            if self.metadata is not None and (below_floor := why_below_floor(self.metadata.catalogue)):
+                failures.append(below_floor)
             refusals = self.peers.refusals if self.peers is not None else {}
             failures += [f"no link to node {node}: {refusal}" for node, refusal in refusals.items()]
         if self.stage in (SERVING, REGISTERING, OPENING):

@@ -23,7 +23,6 @@ from cluster.admission.limits import Storage
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_9
 from cluster.model.topic_settings import has_dead_letter_target, stamps_append_time
 from node.clock.cluster_clock import STEP_MS
 from node.dispatch.command_chunks import Waiter
@@ -226,17 +225,10 @@ class Partition(Actor):
         self.post(SettingsChanged(), always=True)
 
     def update_limits(self) -> None:
-        """Recompute the admission limits from the topic and cluster settings, and retry waiting publishes.
-
-        Also runs when the feature level rises.
-        """
+        """Recompute the admission limits from the topic and cluster settings, and retry waiting publishes."""
         if self.leader is not None:
             self.leader.upgrade_priorities()
-            # The feature level may just have reached 9, which fairness by SQS group and delayed retry need.
-            # If the queue uses either, make the leader look at its settings again.
-            if self.publishes.has_sqs_groups or self.topic.settings.rules.delayed_retry.type:
-                self.post(SettingsChanged(), always=True)
-        length = length_limit_of(self.topic.settings, self._context.features())
+        length = length_limit_of(self.topic.settings)
         self.publishes.length.limit = length
         limits = admission_limits(limits_of(self.topic.settings, self._context.cluster_settings()), length)
         if limits != self.admission.limits:
@@ -354,7 +346,7 @@ class Partition(Actor):
         """
         if self.stopped or not self._is_follower or not self.group.leader_node or self.group.needs_snapshot:
             return False
-        return self._context.features() < LEVEL_9 or not self._lag_check.lags(self._context.clock.monotonic_ns())
+        return not self._lag_check.lags(self._context.clock.monotonic_ns())
 
     @cached_property
     def _lag_check(self) -> LagCheck:

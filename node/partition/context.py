@@ -15,7 +15,7 @@ from cluster.admission.limits import MEMORY_TIGHT_PERCENT, NodePressure
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import FEATURES, LEVEL_7
+from cluster.model.features import FEATURES
 from node.clock.cluster_clock import ClockStatus
 from node.delivery.inflight_window import WINDOW_LIMIT
 from node.partition.counters import TrafficCounters
@@ -185,8 +185,7 @@ class PartitionContext:
 
     def _allows_large_windows(self) -> bool:
         """Return whether a window may grow beyond its normal limit, up to LARGE_WINDOW_MAX messages."""
-        is_below_memory_limit = self.pressure.memory_percent < 100
-        return is_below_memory_limit and self.features() >= LEVEL_7
+        return self.pressure.memory_percent < 100
 
     def _dead_letters_may_be_dropped(self, group: int) -> bool:
         """Return whether a full target drops the dead letters that come from a Raft group, as in RabbitMQ."""

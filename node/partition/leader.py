@@ -28,6 +28,7 @@ from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch.command_chunks import Waiter, combine_results, ignore_result
 from node.dispatch.consumer import UNRANKED
 from node.dispatch.dispatcher import Dispatcher
+from node.migrations.priorities import needs_upgrade, upgrade_priorities
 from node.partition.consuming.ack_delay import AckDelay
 from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.partition.consuming.lease_expiry import LeaseExpiry
@@ -57,7 +58,6 @@ from node.partition.mailbox import (
     SubscriptionsChanged,
     reject_all,
 )
-from node.partition.priority_upgrade import needs_upgrade, upgrade_priorities
 from node.partition.proposal_queue import ProposalQueue
 from node.partition.publish import Publish, PublishHandler, eviction_command
 from node.partition.reading.fetch import Fetch, FetchHandler, Locate
@@ -257,7 +257,7 @@ class PartitionLeader:
             return
 
         def is_wanted() -> bool:
-            return not self._stopped and needs_upgrade(state, settings, context.features())
+            return not self._stopped and needs_upgrade(state, settings)
 
         def submit(commands: list[list[Any]]) -> Promise[None]:
             applied: Promise[None] = Promise()
@@ -268,7 +268,7 @@ class PartitionLeader:
             return applied
 
         async def run() -> None:
-            await upgrade_priorities(state, settings, replica.log, context, submit, is_wanted)
+            await upgrade_priorities(state, settings, replica.log, context.clock, context.tasks, submit, is_wanted)
             if not self._stopped:
                 self._policy.awaits_priorities = False
                 replica.schedule_turn()
@@ -664,7 +664,7 @@ class PartitionLeader:
 
     def _grant(self) -> bool:
         """Lease records to consumers. Return whether the work limit was reached, so more may be available."""
-        self._dispatcher.report_timeouts(self._context.features)
+        self._dispatcher.report_timeouts()
         leases, soft_leases = self._policy.grant(
             self._dispatcher, self._publishes, self._state, self._replica.topic.settings
         )

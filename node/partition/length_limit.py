@@ -33,7 +33,6 @@ from typing import Any
 from msgspec import Struct
 
 from cluster.admission.limits import PartitionLimits
-from cluster.model.features import LEVEL_7
 from cluster.model.topic_settings import Overflow, QueueSettings, Settings
 from node.delivery.attributes import RecordAttributes
 from node.delivery.body_sizes import BodySizes
@@ -90,13 +89,13 @@ class _Removal(Struct, frozen=True):
     expires: bool
 
 
-def length_limit_of(settings: Settings, features: int) -> LengthLimit | None:
+def length_limit_of(settings: Settings) -> LengthLimit | None:
     """Return the limits that an AMQP client declared, or None if there are none.
 
     `settings.rules` says which limits were declared. Their values come from the settings, which may have been
     changed since.
     """
-    if features < LEVEL_7 or not isinstance(settings, QueueSettings) or settings.overflow == "block":
+    if not isinstance(settings, QueueSettings) or settings.overflow == "block":
         return None
 
     def limit(declared: int | None, setting: int | None) -> int | None:

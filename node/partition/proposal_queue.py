@@ -13,7 +13,6 @@ from typing import Any
 
 import structlog
 
-from cluster.model.features import LEVEL_9
 from node.dispatch.command_chunks import QueuedCommand, Waiter, enqueue, enqueue_all, ignore_result, pack_entries
 from node.dispatch.soft_leases import SOFT_RANGES_MAX, SoftLeases, worst_cost
 from node.partition.context import PartitionContext
@@ -106,7 +105,7 @@ class ProposalQueue:
                 # This entry goes ahead of the batches, and base offsets must never decrease.
                 first_batch, _ = publishes.proposals[0]
                 base_offset = first_batch.base_offset
-            payload = encode_commands(publishes.log_time_ms, [command for command, _ in opening_commands], LEVEL_9)
+            payload = encode_commands(publishes.log_time_ms, [command for command, _ in opening_commands])
             proposals.append(Proposal(KIND_COMMANDS, base_offset, record_count=0, payload=payload))
             waiters.append([waiter for _, waiter in opening_commands])
             opening_commands.clear()
@@ -124,7 +123,7 @@ class ProposalQueue:
         chunks = pack_entries(ordered, costs, self._split_item) if ordered else ()
         for chunk in chunks:
             commands = [command for command, _ in chunk]
-            payload = encode_commands(publishes.log_time_ms, commands, self._context.features())
+            payload = encode_commands(publishes.log_time_ms, commands)
             base_offset = publishes.proposed_next or self._import_end  # `proposed_next` stays 0 during an import
             proposals.append(Proposal(KIND_COMMANDS, base_offset, record_count=0, payload=payload))
             waiters.append([waiter for _, waiter in chunk])

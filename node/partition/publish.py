@@ -34,7 +34,7 @@ from msgspec import Struct, field
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_11
+from cluster.model.features import FEATURES, LEVEL_11
 from cluster.model.topic_settings import QueueSettings, Settings, TopicSettings
 from node.delivery.attributes import RecordAttributes
 from node.partition.counters import TrafficCounters
@@ -119,7 +119,7 @@ _DEFAULT_SETTINGS = TopicSettings()
 
 
 class BatchKind(IntEnum):
-    """How a queue's length limit treats a batch. Nodes send the number from LEVEL_7 on."""
+    """How a queue's length limit treats a batch. Nodes send the number."""
 
     WHOLE = 0
     """Stored or refused as one."""
@@ -652,10 +652,9 @@ class PublishHandler:
         return full_error
 
     def _zero_ttl_indexes(self, publish: Publish) -> list[Range]:
-        features = self.features()
-        if not isinstance(self.settings, QueueSettings) or publish.header.is_transactional or features < LEVEL_8:
+        if not isinstance(self.settings, QueueSettings) or publish.header.is_transactional:
             return []
-        attributes = resolve_attributes(publish.options, self.log_time_ms, self.settings, features)
+        attributes = resolve_attributes(publish.options, self.log_time_ms, self.settings)
         return zero_ttl_indexes(attributes, self.log_time_ms)
 
     def _propose_appends(self, publish: Publish, appends: AppendRequest, now_ns: int) -> None:
@@ -729,8 +728,8 @@ class PublishHandler:
         if publish.dropped:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
         # These flags tell the replicas to keep deduplication entries for longer (node/records/entries.py).
-        flags = KEEPS_SENDERS if self.features() >= LEVEL_7 else 0
-        if self.is_in_grace_period and self.features() >= LEVEL_8:
+        flags = KEEPS_SENDERS
+        if self.is_in_grace_period:
             flags |= KEEPS_PRODUCERS
         if publish.duplicate_ids or (attributes and not self._state.is_queue):
             flags |= DEDUPLICATES_ANYWHERE
@@ -850,13 +849,9 @@ class PublishHandler:
         if not publish.options:
             return ()
         if isinstance(self.settings, QueueSettings):
-            attributes = list(
-                resolve_attributes(publish.options, self.log_time_ms, self.settings, self.features())
-            )
+            attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings))
         else:
             attributes = topic_attributes(publish.options, self.log_time_ms + self.settings.dedup_window_ms)
-        if self.features() < LEVEL_6:
-            attributes = [attrs._replace(message_id="") for attrs in attributes]
         if publish.duplicate_ids:
             attributes = [
                 attrs._replace(dedup_until_ms=KNOWN_DUPLICATE) if attrs.dedup in publish.duplicate_ids else attrs

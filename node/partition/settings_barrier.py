@@ -18,7 +18,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
 from cluster.placement.reasons import LeaderReason
 from node.delivery.record_state import DeliveryRules
@@ -103,7 +102,7 @@ def configure_commands(
     if topic.restore is not None:
         rules = rules._replace(keeps_expired=True)  # a restored queue's expiry is paused
     # `keeps_unmoved`: messages that reach `max_deliveries` stay in the queue if the dead-letter queue is missing.
-    keeps_unmoved = settings.rules.keeps_unmoved and context.features() >= LEVEL_6
+    keeps_unmoved = settings.rules.keeps_unmoved
     if keeps_unmoved and settings.dead_letter and context.topic(settings.dead_letter) is None:
         # As in SQS, messages stay deliverable while their dead-letter queue does not exist.
         rules = rules._replace(max_deliveries=0)  # no limit
@@ -128,10 +127,7 @@ def configure_commands(
     # - Dead letters are waiting without a target. Each such command discards or requeues a chunk of them.
     has_stranded_dead_letters = outbox.has_head and not target
     if commands or target != outbox.target.queue or has_stranded_dead_letters:
-        if keeps_unmoved:
-            commands.append(dead_letters.set_target(target, version, keeps_unmoved))
-        else:  # older nodes do not accept the last argument
-            commands.append(dead_letters.set_target(target, version))
+        commands.append(dead_letters.set_target(target, version, keeps_unmoved))
     return commands
 
 

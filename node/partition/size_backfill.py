@@ -31,8 +31,8 @@ STEP_RECORDS = 10 * ENTRY_RANGES_MAX
 RETRY_MS = 500
 
 
-def limits_bytes(settings: Settings, features: int) -> bool:
-    limit = length_limit_of(settings, features)
+def limits_bytes(settings: Settings) -> bool:
+    limit = length_limit_of(settings)
     return limit is not None and limit.size_bytes is not None
 
 

@@ -16,7 +16,6 @@ from typing import Any
 from msgspec import Struct, convert, field, to_builtins
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import LEVEL_6
 from cluster.placement.leader_lookup import Leader, LeaderTable
 from node.raft_groups.client_tls import ClientTls, outliers
 from node.raft_groups.missing_listeners import MissingListener
@@ -58,12 +57,7 @@ class Announce(Message):
     discouraged: list[str] = []  # noqa: RUF012 - a default of a Struct is copied
     """The listeners that have not passed the sender's check of itself."""
     client_tls: list[Any] = []  # noqa: RUF012 - likewise
-    """The fields of the sender's `ClientTls`, unless it runs an older version."""
-
-    def to_head(self) -> list[Any]:
-        """Leave out the last two fields while they are empty, which gives the bytes of version 0.4."""
-        head = super().to_head()
-        return head if self.discouraged or self.client_tls else head[:-2]
+    """The fields of the sender's `ClientTls`."""
 
 
 class _Outbox(Struct):
@@ -226,9 +220,6 @@ class Announcements(Actor):
         """Send each peer what it lacks, with one announcement in flight per peer."""
         self._check_listeners()
         self._find_tls_outliers()  # a node may have left the cluster
-        if self._catalogue.features < LEVEL_6:  # older nodes do not know announcements, so check again later
-            self._schedule(TIMEOUT_MS)
-            return
         peers_told = 0
         for node in self._peers.nodes_up():
             outbox = self._outboxes.get(node)
@@ -259,10 +250,7 @@ class Announcements(Actor):
 
     def _has_started(self, node: int) -> bool:
         """Return whether a node is up and has finished opening its listeners."""
-        if node in self._current:
-            return self.is_up(node) and not self._starting.get(node)
-        # The node has announced nothing. Below LEVEL_6 no node does, so one that is up counts as started.
-        return self.is_up(node) and self._catalogue.features < LEVEL_6
+        return node in self._current and self.is_up(node) and not self._starting.get(node)
 
     def _send(self, node: int, outbox: _Outbox) -> None:
         groups = list(islice(outbox.groups, LEADERSHIPS_MAX))

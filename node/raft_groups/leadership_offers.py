@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any, Literal
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import LEVEL_8
 from node.raft_groups.announcements import Announcements
 from node.raft_groups.outages import Outages
 from node.slow_hosts.judgement import WELL_MS
@@ -109,8 +108,6 @@ class LeadershipOffers:
         allows_slow = bool(self._outages.bridges)
         if self._may_still_be_slow(node) and not allows_slow:
             return resolved(False)
-        if self._catalogue.features < LEVEL_8:  # older nodes do not answer offers
-            return resolved(True)
         request = OfferLeadership(self._catalogue.version)
         call = self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=TIMEOUT_MS)
         return call.map(partial(_is_accepted, allows_slow=allows_slow))

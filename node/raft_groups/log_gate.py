@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cluster.model.features import FEATURES, LEVEL_5, level_pending_error
+from cluster.model.features import FEATURES, level_pending_error
 from plait.wire.errors import PlaitError
 
 
@@ -34,8 +34,7 @@ class LogGate:
 
     def refusal(self, entry: Any) -> PlaitError | None:
         """Return the error for an entry that must not be proposed, or None."""
-        # Every release supports LEVEL_5, so that much is safe even before this node has learned the level.
-        level = max(self._cluster_level(), LEVEL_5)
+        level = self._cluster_level()
         if level >= FEATURES:
             self.is_needed = False
             return None

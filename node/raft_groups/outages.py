@@ -14,7 +14,6 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
-from cluster.model.features import LEVEL_7, LEVEL_8
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, ActorScheduler
@@ -126,10 +125,9 @@ class Outages(Actor):
             self._answers.clear()
             self._update_bridges()  # a node that is removed while it is down causes no `_node_changed`
             return
-        if self._catalogue.features >= LEVEL_7:  # older nodes do not serve CHANNEL
-            for peer in self._peers_to_ask():
-                call = self._peers.call(peer, CHANNEL, NodeList(unreachable).to_head(), timeout_ms=ASK_MS)
-                call.then(partial(self._on_answer, peer))
+        for peer in self._peers_to_ask():
+            call = self._peers.call(peer, CHANNEL, NodeList(unreachable).to_head(), timeout_ms=ASK_MS)
+            call.then(partial(self._on_answer, peer))
         self._schedule()
 
     def _peers_to_ask(self) -> list[int]:
@@ -171,11 +169,10 @@ class Outages(Actor):
     def _update_bridges(self) -> None:
         reached_by: dict[int, set[int]] = {}  # maps a peer to the nodes that it reaches and this node does not
         reached_by_any: set[int] = set()  # the union of those; a bridge must reach them all
-        if self._catalogue.features >= LEVEL_8:  # an older node would hand the leaderships back
-            for peer, counts in self._answers.items():
-                confirmed = [node for node, count in counts.items() if count >= BRIDGE_ANSWERS]
-                reached_by[peer] = {node for node in confirmed if not self._peers.is_up(node)}
-                reached_by_any |= reached_by[peer]
+        for peer, counts in self._answers.items():
+            confirmed = [node for node, count in counts.items() if count >= BRIDGE_ANSWERS]
+            reached_by[peer] = {node for node in confirmed if not self._peers.is_up(node)}
+            reached_by_any |= reached_by[peer]
         hosts = {
             self._catalogue.host_of(peer)
             for peer, nodes in reached_by.items()

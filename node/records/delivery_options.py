@@ -14,7 +14,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from cluster.model.features import FEATURES, LEVEL_7
 from cluster.model.rules import STRICT_PRIORITY_DEFAULT, strict_level
 from cluster.model.topic_settings import QueueSettings, Settings, TopicSettings
 from node.delivery.attributes import RecordAttributes
@@ -301,17 +300,15 @@ def topic_attributes(option_runs: Sequence[OptionRun], until_ms: int) -> list[Re
 
 
 def resolve_attributes(
-    option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings, features: int = FEATURES
+    option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
-    # Older nodes know only the levels 0 to 9, so AMQP priorities are scaled for them.
-    level_of = settings.rules.priority_level if features >= LEVEL_7 else settings.rules.scaled_priority_level
     for first, last, delivery, amqp_priority, message_id in option_runs:
         priority = min(delivery.priority, settings.max_priority)
         if settings.rules.has_strict_priorities:
             priority = strict_level(amqp_priority or delivery.priority)
         elif amqp_priority:
-            priority = level_of(amqp_priority, settings.max_priority)
+            priority = settings.rules.priority_level(amqp_priority, settings.max_priority)
         delay_ms = delivery.delay_ms
         if delay_ms is None:  # the queue's default delay applies, unless the message names a delivery time
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms

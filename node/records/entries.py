@@ -25,10 +25,6 @@ from typing import Any
 import cbor2
 import msgspec
 
-from cluster.model.features import (
-    FEATURES,
-    LEVEL_6,
-)
 from node.delivery.attributes import RecordAttributes
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
@@ -37,9 +33,9 @@ KIND_BATCH = 1
 KIND_COMMANDS = 2
 
 VERSION = 1
-"""The version of batch entries without attributes, and of command entries before LEVEL_6."""
+"""The version of batch entries without attributes. Replay only: that of command entries before level 6."""
 VERSION_DISCARDS = 2
-"""The version of command entries from LEVEL_6 on: the same layout, but replicas count discarded messages."""
+"""The version of command entries whose discarded messages the replicas count."""
 VERSION_ATTRIBUTES = 2
 """The version of batch entries with attributes or a stamp."""
 VERSION_PRODUCERS = 3
@@ -52,15 +48,15 @@ HAS_STAMP = 0x02
 """Batch entry flag, only in topics: stream IDs (node/records/redis/stream_ids.py) precede the batch."""
 
 KEEPS_SENDERS = 0x04
-"""Batch entry flag, always set from LEVEL_7 on: the tables that recognize retries may exceed their usual size,
-instead of evicting a producer or forwarding node that may still retry.
+"""Batch entry flag, which only entries from before level 7 lack: the tables that recognize retries may
+exceed their usual size, instead of evicting a producer or forwarding node that may still retry.
 """
 
 HAS_PRODUCERS = 0x08
-"""Batch entry flag from LEVEL_7 on: each record has its own producer (node/routing/publish_merger.py)."""
+"""Batch entry flag: each record has its own producer (node/routing/publish_merger.py)."""
 
 KEEPS_PRODUCERS = 0x10
-"""Batch entry flag from LEVEL_8 on: expire no producers, since a jump of the clock may make them look idle."""
+"""Batch entry flag: expire no producers, since a jump of the clock may make them look idle."""
 
 DEDUPLICATES_ANYWHERE = 0x20
 """Batch entry flag from LEVEL_11 on: the attributes are a topic's, or mark another partition's duplicates."""
@@ -115,7 +111,7 @@ def encode_batch(
 
 
 def _without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
-    """Omit the last fields, which older nodes do not know, if they are not set."""
+    """Omit the last fields if they are not set."""
     if attrs.size_bytes:
         return attrs
     if attrs.message_id:
@@ -184,9 +180,9 @@ def _section(payload: Buffer, position: int) -> memoryview:
     return memoryview(payload)[start : start + length]
 
 
-def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:
-    """Build the payload of a command entry. Its version is the newest that the level `features` allows."""
-    return cbor2.dumps([VERSION_DISCARDS if features >= LEVEL_6 else VERSION, log_time_ms, commands])
+def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]]) -> bytes:
+    """Build the payload of a command entry."""
+    return cbor2.dumps([VERSION_DISCARDS, log_time_ms, commands])
 
 
 def counts_discards(payload: Buffer) -> bool:

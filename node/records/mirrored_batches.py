@@ -9,7 +9,6 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import NamedTuple
 
-from cluster.model.features import LEVEL_9
 from node.records.decompress import DECODED_BYTES_MAX
 from node.records.redis.stream_ids import SEQUENCE_BITS, Stamp
 from node.records.validation import check_batch
@@ -68,7 +67,7 @@ def _check(batch: CopiedBatch) -> CheckedBatch:
             gaps.append((previous_end, next_first - 1))
     if batch.stream_ids and (gaps or len(batch.stream_ids) != header.count):
         raise BatchInvalid("the batch needs one stream ID for each offset; nothing was stored")
-    data = check_batch(batch.data, header, _LIMITS, features=LEVEL_9, max_decoded_bytes=DECODED_BYTES_MAX)
+    data = check_batch(batch.data, header, _LIMITS, max_decoded_bytes=DECODED_BYTES_MAX)
     assert data is not None, "with the full decoding limit, check_batch never defers to a thread"
     if gaps:
         data = with_offsets(data, [offset for bounds in batch.offset_ranges for offset in range(*bounds)])

@@ -3,8 +3,7 @@
 Small batches are checked inline and large ones in a thread. A client's later batches wait for its earlier ones.
 Results may therefore arrive late, and callbacks must recheck any state that they rely on.
 
-A large batch is decompressed and checked in *sections*. LEVEL_6 and LEVEL_7 are feature levels, which say what all
-nodes of the cluster can read.
+A large batch is decompressed and checked in *sections*.
 """
 
 from __future__ import annotations
@@ -17,12 +16,10 @@ import structlog
 import trio
 from msgspec import Struct
 
-from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.records.origins import Origin, origins_in_batch
 from plait.wire.batch import (
-    HEADER_BYTES,
     BatchHeader,
     BatchLimits,
     Record,
@@ -32,7 +29,6 @@ from plait.wire.batch import (
     sections,
 )
 from plait.wire.batch.checks import BATCH_HEADERS_MAX, IS_COMPILED, NO_KEY, TIMESTAMP_MS_MAX
-from plait.wire.batch.compression import zstd_window_bytes
 from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from plait.wire.setting_limits import RECORD_BYTES_MAX
@@ -55,10 +51,6 @@ INLINE_LZ4_BYTES = 1 << 20
 """Maximum decompressed size of an lz4 batch validated on the event loop. Up to it, a thread costs more."""
 LISTED_RECORDS_MAX = 10_000
 """Maximum invalid records that an error lists. This is the size of librdkafka's largest batch by default."""
-LEVEL_6_DECOMPRESSED_BYTES = 16 << 20
-"""Maximum decompressed size of a batch before LEVEL_7, unless the node's `max_batch_bytes` is higher."""
-LEVEL_6_ZSTD_WINDOW_BYTES = 8 << 20
-"""The largest zstd window that nodes can read before LEVEL_7."""
 
 
 def batch_limits(settings: Settings, node_limits: BatchLimits, size_bytes: int) -> BatchLimits:
@@ -98,7 +90,6 @@ def check_batch(
     batch: Buffer,
     header: BatchHeader,
     limits: BatchLimits,
-    features: int,
     max_decoded_bytes: int,
     timestamps: range | None = None,
     needs_keys: bool = False,
@@ -108,13 +99,11 @@ def check_batch(
 
     Returns the batch to store: a corrected copy if the header's highest timestamp is wrong, because searches by
     time rely on it. Returns None if the check is too slow for the event loop, and must be repeated in a thread.
-    `features` is the cluster's feature level. `needs_keys` does not check the keys: it only skips the timestamps
+    `needs_keys` does not check the keys: it only skips the timestamps
     of records without one, and lists those records in an error about timestamps. `origins` is an ordered set,
     which gets those that the records claim. Raises BatchInvalid or RecordTooLarge.
     """
-    max_bytes = (
-        DECODED_BYTES_MAX if features >= LEVEL_7 else _limit_before_level_7(batch, header, limits, features)
-    )
+    max_bytes = DECODED_BYTES_MAX
     max_headers = BATCH_HEADERS_MAX
     is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only a thread gets the full limit
     if is_on_event_loop:  # a batch that exceeds these lower limits is checked again in a thread
@@ -137,16 +126,6 @@ def check_batch(
     if violated is not None:
         raise _timestamp_error(batch_records(batch, header, max_bytes), violated, needs_keys)
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
-
-
-def _limit_before_level_7(batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int) -> int:
-    """Return the largest decompressed batch that nodes before LEVEL_7 can read.
-
-    Raises BatchInvalid if the batch's zstd window is too large for them.
-    """
-    if header.compression == "zstd" and zstd_window_bytes(batch[HEADER_BYTES:]) > LEVEL_6_ZSTD_WINDOW_BYTES:
-        raise BatchInvalid("zstd above level 19 needs feature level 7; nothing was stored: upgrade all nodes")
-    return max(LEVEL_6_DECOMPRESSED_BYTES, limits.max_batch_bytes if features >= LEVEL_6 else 0)
 
 
 def _has_invalid_timestamp(records: Iterable[Record], valid: range, needs_keys: bool) -> bool:

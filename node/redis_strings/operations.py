@@ -161,3 +161,7 @@ def first_page(operations: Sequence[Operation]) -> list[Operation]:
 
 def _digest(value: bytes) -> bytes:
     return blake2b(value, digest_size=12).digest()
+
+
+def set_operation(name: str, value: bytes, deadline_ms: int | None) -> Operation:
+    return Operation("set", [name], [Value(value)], "never" if deadline_ms is None else "at", deadline_ms or 0)

@@ -227,7 +227,7 @@ class Accumulator(Actor):
         catalogue = self._owner.catalogue
         self._version = catalogue.version
         self.topic = catalogue.topic_by_id(self.topic.topic_id) or self.topic
-        length = length_limit_of(self.topic.settings, catalogue.features)
+        length = length_limit_of(self.topic.settings)
         limits = admission_limits(limits_of(self.topic.settings, catalogue.settings), length)
         self._records_max = _batch_limit(BATCH_RECORDS, limits.backlog_records, limits.records_per_s)
         self._bytes_max = _batch_limit(self._owner.batch_bytes, limits.backlog_bytes, limits.bytes_per_s)

@@ -548,7 +548,6 @@ class PublishForwarder:
         peers: Peers,
         incarnation: int,
         pressure: NodePressure,
-        features: Callable[[], int],
     ) -> None:
         """`incarnation` identifies this run of the node for deduplication (node/state/forward_dedup.py)."""
         self.scheduler = scheduler
@@ -558,7 +557,6 @@ class PublishForwarder:
         self.peers = peers
         self.incarnation = incarnation
         self.pressure = pressure
-        self.features = features
         self.node_id = leaders.node_id
         self.now_ns = scheduler.clock.monotonic_ns
         self._queues: dict[int, PublishQueue] = {}

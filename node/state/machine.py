@@ -87,7 +87,7 @@ class PartitionState:
         # A leader may serve only once its copy of the cluster's metadata has this version. It never decreases.
         self.barrier_version = 0
         # Older versions scaled AMQP priorities to 0..9. This is set once the stored messages have their exact
-        # priorities back (node/partition/priority_upgrade.py).
+        # priorities back (node/migrations/priorities.py).
         self.has_exact_priorities = False
         self.producers = ProducerTable()
         self.forward_dedup = ForwardDedupTable()  # recognizes retries of publishes that other nodes forward

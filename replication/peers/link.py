@@ -67,7 +67,9 @@ class LinkOwner(DialerOwner, Protocol):
 
     counters: Counters
     hosts: HostWatch
-    can_say_goodbye: bool
+
+    def check_start(self, identity: Identity) -> None:
+        """Raise Refusal if this process of the peer may not connect."""
 
     def on_connected(self, node: int, incarnation: Incarnation) -> None:
         """Record that the node has connected, and which of its startups it is running."""
@@ -279,6 +281,7 @@ class PeerLink(Actor):
         if self.stopped:
             raise Refusal(NODE_REMOVED, f"node {self.node} was removed from this cluster")
         check_incarnation(identity, self._owner.last_incarnation(self.node))
+        self._owner.check_start(identity)
         if self._peer_process is not None and self._peer_process != (identity.incarnation, process):
             self.mark_down("restarted")
         self._peer_process = identity.incarnation, process
@@ -541,7 +544,7 @@ class PeerLink(Actor):
         is_busy = control is not None and now_ns < self._busy_until_ns
         if self.up and now_ns - heard_ns >= self._settings.silence_ms * NS_PER_MS and not is_busy:
             self.has_exited = self._has_vanished(now_ns)
-            if control is not None and self._owner.can_say_goodbye:
+            if control is not None:
                 control.send_last(seal(GOODBYE_FRAME, []))
             self.mark_down("it closed its connections, and its address is gone" if self.has_exited else "silent")
         elif bulk is not None and now_ns - bulk.received_ns >= self._settings.bulk_silence_ms * NS_PER_MS:

@@ -93,13 +93,13 @@ class Peers:
         "_next_busy_ns",
         "_quiesced_by_group",
         "_quiesced_by_node",
+        "_refused_starts",
         "_removed",
         "_requires_key",
         "_scheduler",
         "_unsaved",
         "_up",
         "_wakes",
-        "can_say_goodbye",
         "counters",
         "drops_entries",
         "eagerly_dialed",
@@ -168,8 +168,6 @@ class Peers:
         self._scheduler = scheduler
         self._links: dict[int, PeerLink] = {}
         self.hosts = HostWatch(identity.node_id, self._watch)
-        self.can_say_goodbye = False
-        """Whether all nodes can read a goodbye frame."""
         self._up: set[int] = set()
         self._members: dict[int, GroupMember] = {}  # Raft group -> its local replica
         self._early_votes: OrderedDict[int, tuple[int, VoteRequest]] = OrderedDict()  # group -> (sender, request)
@@ -178,6 +176,7 @@ class Peers:
         self._next_busy_ns = 0
         self.environment.turn.on_large_input = self.announce_busy
         self._removed: dict[int, None] = {}
+        self._refused_starts: dict[tuple[int, int], str] = {}  # (node, number of its start) -> why
         self._quiesced_by_node: dict[int, _SharedIdleGroups] = {}
         self._quiesced_by_group: dict[int, list[QuiescedGroups]] = {}  # group -> the sets that contain it
         self._campaigns = CampaignScheduler(
@@ -229,6 +228,13 @@ class Peers:
             link.stop()
         self.hosts.set_late(node, is_late=False)
 
+    def refuse_start(self, node: int, start: int, reason: str) -> None:
+        """Close and refuse the connections of a node's process with this start number. A later one may connect."""
+        self._refused_starts[node, start] = reason
+        link = self._links.get(node)
+        if link is not None and link.up and self.last_incarnation(node).number == start:
+            link.mark_down(reason)
+
     def _watch(self, node: int) -> None:
         """Resume heartbeats on the link to a node, if it is quiet."""
         link = self._links.get(node)
@@ -256,7 +262,7 @@ class Peers:
         return link is not None and link.is_slow(since_ns)
 
     def announce_busy(self) -> None:
-        """Ask the peers not to take a stall for a failure. Older versions refuse the request."""
+        """Ask the peers not to take a stall for a failure."""
         now_ns = self.environment.clock.monotonic_ns()
         if now_ns >= self._next_busy_ns:
             self._next_busy_ns = now_ns + self.settings.beat_ms * NS_PER_MS
@@ -464,6 +470,11 @@ class Peers:
     def last_incarnation(self, node: int) -> Incarnation:
         return self.incarnations.get(node, Incarnation(0))
 
+    def check_start(self, identity: Identity) -> None:
+        reason = self._refused_starts.get((identity.node_id, identity.store_incarnation))
+        if reason is not None:
+            raise Refusal("version", reason)
+
     async def persist_incarnation(self, identity: Identity) -> None:
         """Save a peer's new incarnation, waiting for at most half the handshake's timeout.
 
@@ -605,6 +616,7 @@ class Peers:
     def admit(self, hello: Hello) -> int:
         node = hello.identity.node_id
         version = check_hello(hello, self.identity, self.last_incarnation(node))
+        self.check_start(hello.identity)
         if node in self._removed:
             raise Refusal(
                 NODE_REMOVED,

@@ -169,7 +169,7 @@ class RedisLoad(Load):
 
 
 class StringLoad(Load):
-    """The strings move from the catalogue to their own Raft group when the last node is upgraded."""
+    """The second 0.1.0 keeps the strings in the catalogue, from which an upgrade moves them."""
 
     errors = (redis.RedisError,)
 

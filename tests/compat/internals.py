@@ -23,8 +23,6 @@ from replication.peers import codec, protocol
 from tests.partition_commands import Command
 
 FEATURES = features.FEATURES
-SERVICE_ACCOUNT_MODULE = "replication.runtime.download"
-"""Its SERVICE_ACCOUNT is the folder with a pod's token."""
 
 
 def field_orders() -> dict[str, list[str]]:

@@ -31,4 +31,4 @@ def finish(loads: list[Popen[str]]) -> None:
     """Let the programs check that nothing was lost, and exit."""
     for load in loads:
         load.stdin.close()
-    assert [load.wait(TIMEOUT_S) for load in loads] == [0, 0]
+    assert [load.wait(TIMEOUT_S) for load in loads] == [0] * len(loads)

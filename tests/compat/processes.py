@@ -16,6 +16,7 @@ from typing import Self
 
 RELEASES = ("bf10a36", "e57d41de", "8c70b11f", "e93e791d", "b4a92729", "c317a611")
 """The released commits, oldest first."""
+LAST_RELEASE = RELEASES[-1]
 ROOT = Path(__file__).resolve().parents[2]
 FIXTURES = Path(__file__).parent / "fixtures"
 TIMEOUT_S = 120
@@ -101,6 +102,9 @@ class Broker:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def kill(self) -> None:
         self._process.kill()
         self._process.wait()
 
@@ -120,6 +124,10 @@ class Broker:
     def wait(self) -> int:
         """Wait for the process to exit by itself, and return its exit code."""
         return self._process.wait(TIMEOUT_S)
+
+    @property
+    def is_serving(self) -> bool:
+        return self._ready_file.exists()
 
     def ready(self) -> dict:
         """Wait for the ready file and return its contents."""

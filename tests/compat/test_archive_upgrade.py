@@ -1,4 +1,4 @@
-"""Released and current processes take turns at one archive."""
+"""The last release's and current processes take turns at one archive."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.compat import numbered
-from tests.compat.archives import WITH_ARCHIVES, Archive, reported_errors, wait_until_archived, wait_until_tiered
+from tests.compat.archives import Archive, reported_errors, wait_until_archived, wait_until_tiered
 from tests.compat.internals import FEATURES
 from tests.compat.load_processes import finish, running_loads, wait_for_progress
-from tests.compat.processes import CURRENT, Broker, Version, extract_release, wait_until
+from tests.compat.processes import CURRENT, LAST_RELEASE, Broker, Version, extract_release, wait_until
 from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of
 from tests.compat.three_nodes import three_nodes
@@ -22,9 +22,9 @@ TOPICS = ("released.events", "current.events")
 """The topics of the two load programs."""
 
 
-@pytest.fixture(scope="module", params=WITH_ARCHIVES)
-def release(request, tmp_path_factory) -> Version:
-    return extract_release(tmp_path_factory.mktemp("release"), request.param)
+@pytest.fixture(scope="module")
+def release(tmp_path_factory) -> Version:
+    return extract_release(tmp_path_factory.mktemp("release"), LAST_RELEASE)
 
 
 def test_rolling_upgrade_and_rollback_with_tiered_topics_under_load(release, tmp_path):

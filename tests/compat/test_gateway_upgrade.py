@@ -1,4 +1,4 @@
-"""A rolling upgrade from each release with gateways, under load from AMQP, Kafka, SQS and Redis clients."""
+"""A rolling upgrade from the last release, under load from AMQP, Kafka, SQS and Redis clients."""
 
 from __future__ import annotations
 
@@ -10,22 +10,18 @@ import pytest
 
 from tests.compat.gateway_load import COPIES, AmqpLoad, KafkaLoad, RedisLoad, SqsLoad, StringLoad, amqp
 from tests.compat.internals import FEATURES
-from tests.compat.processes import CURRENT, RELEASES, Broker, extract_release, wait_until
+from tests.compat.processes import CURRENT, LAST_RELEASE, Broker, extract_release, wait_until
 from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of
 from tests.compat.three_nodes import three_nodes
 
 LOADS = {"amqp": AmqpLoad, "kafka": KafkaLoad, "sqs": SqsLoad, "redis": RedisLoad}
-LEVEL_6, LEVEL_7 = ([b"1", b"2"], 1), ([b"2", b"1"], 2)
-"""The results of `probe`."""
+PROBED = [b"2", b"1"], 2
 
 
 @pytest.mark.verify
-@pytest.mark.parametrize(
-    ("commit", "before"), [("e57d41de", LEVEL_6), *((commit, LEVEL_7) for commit in RELEASES[2:])]
-)
-def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path, commit, before):
-    release, stop = extract_release(tmp_path_factory.mktemp("release"), commit), Event()
+def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path):
+    release, stop = extract_release(tmp_path_factory.mktemp("release"), LAST_RELEASE), Event()
     with three_nodes(release, tmp_path, *LOADS) as brokers, ThreadPoolExecutor(len(LOADS) + 1) as threads:
         for broker in brokers:
             broker.ready()
@@ -49,13 +45,13 @@ def test_rolling_upgrade_under_gateway_load(tmp_path_factory, tmp_path, commit, 
                 if upgraded:
                     wait_until(lambda: leaders(brokers[0]) == {1, 2, 3}, "leaders on both versions")
                 wait_for_progress()
-                assert [probe(each) for each in brokers] == [before] * len(brokers)
+                assert [probe(each) for each in brokers] == [PROBED] * len(brokers)
                 broker.stop()
                 wait_for_progress()
                 broker.start(CURRENT)
                 wait_until(lambda broker=broker: is_ready(broker), "/readyz")
                 wait_until_replicated(broker)
-            wait_until(lambda: all(probe(each) == LEVEL_7 for each in brokers), "the rules of level 7")
+            assert [probe(each) for each in brokers] == [PROBED] * len(brokers)
             wait_for_progress()
         finally:
             stop.set()

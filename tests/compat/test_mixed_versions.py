@@ -1,4 +1,4 @@
-"""Released and current processes work together: clients with brokers, and nodes with nodes."""
+"""The last release's and current processes work together: clients with brokers, and nodes with nodes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.compat.internals import FEATURES
 from tests.compat.load_processes import finish, running_loads, wait_for_progress
-from tests.compat.processes import CURRENT, RELEASES, Broker, Version, extract_release, wait_until
+from tests.compat.processes import CURRENT, LAST_RELEASE, Broker, Version, extract_release, wait_until
 from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of
 from tests.compat.three_nodes import three_nodes
@@ -18,9 +18,9 @@ pytestmark = pytest.mark.verify
 SCENARIO = "tests.compat.scenario"
 
 
-@pytest.fixture(scope="module", params=RELEASES)
-def release(request, tmp_path_factory) -> Version:
-    return extract_release(tmp_path_factory.mktemp("release"), request.param)
+@pytest.fixture(scope="module")
+def release(tmp_path_factory) -> Version:
+    return extract_release(tmp_path_factory.mktemp("release"), LAST_RELEASE)
 
 
 def test_released_sdk_with_current_broker(release, tmp_path):
@@ -33,25 +33,6 @@ def test_current_sdk_with_released_broker(release, tmp_path):
     with Broker(release, tmp_path) as broker:
         CURRENT.run(SCENARIO, broker.address, "", "populate", "check")
         assert broker.logged_errors() == []
-
-
-@pytest.mark.parametrize("release", RELEASES[:2], indirect=True)  # the later ones have shards
-def test_shards_are_refused_until_every_node_is_upgraded(release, tmp_path):
-    shards = "--shards=2", "--shard-port-offset=0"
-    with three_nodes(release, tmp_path) as brokers:
-        for broker in brokers:
-            broker.ready()
-        brokers[0].stop()
-        brokers[0].start(CURRENT, *shards)
-        assert brokers[0].wait() == 1
-        assert "--shards 2 needs this version on every node" in (tmp_path / "node-1/log").read_text()
-        brokers[0].start(CURRENT)
-        for broker in brokers[1:]:
-            wait_until_replicated(brokers[0])
-            broker.stop()
-            broker.start(CURRENT, *(shards if broker is brokers[-1] else ()))
-            broker.ready()
-        assert len(brokers[-1].ready()["shards"]) == 2
 
 
 def test_every_feature_in_a_mixed_cluster(release, tmp_path):

@@ -1,4 +1,4 @@
-"""What an older release lacks is sent to a mixed cluster by every route, and leaves all replicas equal."""
+"""What the last release lacks is sent to a mixed cluster by every route, and leaves all replicas equal."""
 
 from __future__ import annotations
 
@@ -9,37 +9,32 @@ from itertools import count
 
 import pytest
 
+from cluster.model.features import FLOOR
 from tests.compat.new_features import plan as tables
 from tests.compat.new_features.fallbacks import Fallback
 from tests.compat.new_features.mixed_cluster import MixedCluster, mixed_cluster, node_id
 from tests.compat.new_features.plan import RESTORE, Plan, Request, new_parts, plan_for
-from tests.compat.new_features.refusals import restore, restore_into
 from tests.compat.new_features.routes import Refused, Routes
 from tests.compat.new_features.surroundings import surroundings
-from tests.compat.processes import extract_release, wait_until
+from tests.compat.processes import CURRENT, LAST_RELEASE, extract_release, wait_until
 from tests.compat.three_nodes import flush_wals
 from tests.levels.declarations import Declared, declarations
 
-LEVELS = {"e93e791d": 8, "b4a92729": 9, "c317a611": 10}
-"""The feature level of each release from which the test upgrades."""
-OLDEST_LEVEL = min(LEVELS.values())
 AT_ONCE_S = 10
 """Well below the 30 s for which clients retry."""
 _NUMBERS = count()
 
 
 def test_every_new_part_has_a_request_or_a_reason():
-    plan = plan_for(new_parts(declarations(), OLDEST_LEVEL))
+    plan = plan_for(new_parts(declarations(), FLOOR))
     names = [request.name for request in plan.refused]
     assert len(set(names)) == len(names)
 
 
 def test_tables_list_only_new_parts():
-    parts = new_parts(declarations(), OLDEST_LEVEL)
+    parts = new_parts(declarations(), FLOOR)
     listed = [part for listed in (*tables.FALLBACKS.values(), *tables.NO_CLIENT.values()) for part in listed]
     assert {*listed, *tables.REFUSED} <= set(parts)
-    for holder in tables.REFUSED_KEYS:
-        assert any(part.startswith(f"{holder} ") for part in parts), holder
     for sample in tables.SAMPLES:
         assert any(part.endswith(f" {sample.path}") for part in parts), sample
 
@@ -54,52 +49,40 @@ def test_tables_list_only_new_parts():
 )
 def test_new_declaration_without_a_request_is_reported(declared):
     with pytest.raises(LookupError, match=declared.command):
-        plan_for(new_parts([*declarations(), declared], OLDEST_LEVEL))
+        plan_for(new_parts([*declarations(), declared], FLOOR))
 
 
 @pytest.mark.verify
 @pytest.mark.timeout(1_800)
-@pytest.mark.parametrize("commit", LEVELS)
-def test_mixed_cluster_refuses_what_the_release_lacks(tmp_path_factory, tmp_path, commit):
-    plan = plan_for(new_parts(declarations(), LEVELS[commit]))
+def test_mixed_cluster_refuses_what_the_release_lacks(tmp_path_factory, tmp_path):
+    plan = plan_for(new_parts(declarations(), FLOOR))
     plan.refused.append(RESTORE)
-    known = known_plan(LEVELS[commit])
-    release = extract_release(tmp_path_factory.mktemp("release"), commit)
+    release = extract_release(tmp_path_factory.mktemp("release"), LAST_RELEASE)
     with surroundings(tmp_path) as around, mixed_cluster(release, around) as cluster:
         upgraded, *old = cluster.nodes
         for request in plan.refused:
             request.prepare(upgraded)
             for_old_node(request).prepare(upgraded)
-        for request in known.refused:
-            request.prepare(upgraded)
 
-        cluster.restart(upgraded, around.current)
+        cluster.restart(upgraded, CURRENT)
         for leaders in (old, [upgraded]):
             send_while_mixed(cluster, plan, leaders)
-        carry_out(cluster, known, via=upgraded)
 
         # Snapshots keep any difference, which a node could otherwise lose when it replays its log.
         flush_wals([node.broker for node in cluster.nodes])
         before = cluster.agreed_definitions()
         cluster.restart(upgraded, release)
         cluster.agreed_definitions()
-        cluster.restart(upgraded, around.current)
+        cluster.restart(upgraded, CURRENT)
         assert cluster.agreed_definitions() == before
 
         for node in old:
-            cluster.restart(node, around.current)
+            cluster.restart(node, CURRENT)
         carry_out(cluster, plan, via=old[-1])
         upgraded.cli("cluster", "compare")
         with upgraded.sdk() as client:
             assert client.cluster_status()["comparison"]["found"] == 0  # the command also succeeds after a repair
         assert cluster.logged_errors() == []
-
-
-def known_plan(level: int) -> Plan:
-    """Return what only an even older release lacks. The gate must let that through."""
-    plan = plan_for(new_parts([each for each in declarations() if each.level <= level], OLDEST_LEVEL))
-    plan.refused = [request for request in plan.refused if request.refusal.send not in (restore, restore_into)]
-    return plan
 
 
 def send_while_mixed(cluster: MixedCluster, plan: Plan, leaders: list[Routes]) -> None:

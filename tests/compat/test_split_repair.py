@@ -85,7 +85,11 @@ def follow_the_manual(brokers: list[Broker]) -> list[dict]:
     """Return the mismatches that the comparison reports. The nodes that are ahead come first in `brokers`."""
     delete_policy(brokers[0])
     for broker in brokers:
-        restart(broker, CURRENT)
+        broker.kill()
+    for broker in brokers:
+        broker.start(CURRENT)
+    for broker in brokers:
+        wait_until(partial(is_ready, broker), "/readyz")
     publish_to_jobs(brokers[-1], b"after the upgrade")
     output = CURRENT.run("plait", "cluster", "compare", "--json", "--server", brokers[0].address)
     return json.loads(output)["mismatches"]

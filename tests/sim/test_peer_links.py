@@ -738,8 +738,7 @@ def test_peer_whose_address_vanishes_has_exited_only_if_it_hung_up(hangs_up, has
 
 def test_peer_that_hangs_up_because_it_hears_nothing_has_not_exited():
     async def story(world):
-        a, b = await world.pair()
-        b.peers.can_say_goodbye = True
+        a, _ = await world.pair()
         world.internet.cut("n1", "n2")
         await until(lambda: not a.peers.is_up(2))
         assert not a.peers.has_exited(2)

@@ -14,11 +14,12 @@ from cluster.model.features import FEATURES
 from cluster.model.names import check_subscription_name
 from cluster.model.redis_key_commands import ChangeKeys
 from node.broker.redis.keys import KeyService
-from node.broker.redis.strings import StringService, set_operation
+from node.broker.redis.strings import StringService
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.coordinator.kafka.group_offsets import GroupOffset
 from node.coordinator.registry import coordinator_of
 from node.metadata.service import Metadata
+from node.redis_strings.operations import set_operation
 from node.rpc.consumer_groups import CommitOffsetsRpc
 from node.rpc.kafka.consumer_groups import CommitGroupOffsetsRpc
 from plait.wire.backup.entries import (

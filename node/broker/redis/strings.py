@@ -1,7 +1,6 @@
 """Reads and writes Redis strings. Outside the default namespace, their names begin with a `string_prefix`.
 
-Older releases (below feature level 7) keep strings in the catalogue. The first write at level 7 creates a Raft
-group for them, and moves them there. That group divides them into hash *buckets*.
+The first write creates a Raft group for them, which divides them into hash *buckets*.
 
 Strings and topics share one key space. A topic is not created while a string has its name. If two clients create
 both at the same moment, the topic stays. Call `KeyService.refresh` before an operation, and leave out the names
@@ -23,12 +22,12 @@ from cluster.catalogue.machine import Result
 from cluster.catalogue.redis_keys import STRINGS_TOPIC, VALUE_BYTES_MAX
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import CreateTopic
-from cluster.model.features import LEVEL_7
-from cluster.model.redis_key_commands import ChangeKeys, MoveStrings
+from cluster.model.redis_key_commands import MoveStrings
 from node.broker.redis.keys import KeyService
 from node.broker.redis.overload import through_overload
 from node.broker.service import BrokerContext, BrokerService
-from node.redis_strings.index import database_of, string_prefix
+from node.migrations.redis_strings import move_strings
+from node.redis_strings.index import string_prefix
 from node.redis_strings.operations import GROWING, PAGE_BYTES, READS, Command, Outcomes, encode_command
 from node.redis_strings.operations import NAMES_MAX as NAMES_MAX
 from node.redis_strings.operations import REPLY_BYTES_MAX as REPLY_BYTES_MAX
@@ -38,13 +37,13 @@ from node.redis_strings.operations import Value as Value
 from node.redis_strings.operations import first_page as first_page
 from node.rpc.redis.runs import CheckWritableRpc
 from node.rpc.redis.strings import CountStringsRpc, ReadStringsRpc, ScanStringsRpc, WriteStringsRpc
-from plait.wire.errors import BadRequest, InUse, NameInvalid, PlaitError, StaleGeneration
+from plait.wire.errors import BadRequest, InUse, NameInvalid, PlaitError
 from plait.wire.mapping.redis_keys import NAME_BYTES_MAX
 from plait.wire.names import ESCAPE, collides
 from replication.machine.time_slice import TimeSlice
 from replication.runtime.promise import Promise, resolved
 
-IMPORTS_PER_COMMAND = 500
+STORED_PER_COMMAND = 500
 EXPORT_NAMES = 1_000
 
 
@@ -60,6 +59,7 @@ class StringService(BrokerService):
         self._incarnation = incarnation
         self._value_bytes_max = max(context.limits.max_record_bytes, VALUE_BYTES_MAX)
         self._numbers = count(1)
+        self._creating = trio.Lock()
         self._moving = trio.Lock()
 
     def key_of(self, name: str) -> str:
@@ -92,23 +92,12 @@ class StringService(BrokerService):
         """
         operations = first_page(operations)
         is_read = all(operation.action in READS for operation in operations)
-        has_group = self._catalogue.topic(STRINGS_TOPIC) is not None
-        if not has_group and self._catalogue.features >= LEVEL_7:
-            # `_move` creates the Raft group, which is needed only for an operation that may change something.
-            # A read of strings that are still in the catalogue takes neither branch, and is served below.
-            may_create = any(operation.action in GROWING for operation in operations)
-            changes_old_strings = self._catalogue.keys.strings and not is_read
-            if may_create or changes_old_strings:
-                await self._move()
-            elif not self._catalogue.keys.strings:  # a cluster without strings needs no Raft group for them
+        group = await self._group()
+        if group is None:  # a cluster without strings needs no Raft group for them
+            if not any(operation.action in GROWING for operation in operations):
                 not_found = [Outcome(matched=0, values=[None] * len(operation.names)) for operation in operations]
                 return Outcomes(now_ms=0, items=not_found)
-        group = await self._group()
-        if group is None:  # the strings are still in the catalogue, which runs one operation at a time
-            try:
-                return Outcomes(self._clock.wall_ms(), [await self._run_in_catalogue(operations[0])])
-            except StaleGeneration:  # the strings have just begun to move
-                return await self.run(operations)
+            group = await self.create_group()
         if is_read:
             return await self._rpc.call(group, ReadStringsRpc(operations)).wait()
         return await self._write(group, operations)
@@ -120,9 +109,9 @@ class StringService(BrokerService):
     async def scan(self, cursor: int, count: int) -> tuple[int, list[str]]:
         """Return the next cursor, which is below 65,536 and 0 at the end, and about `count` names."""
         group = await self._group()
-        if group is not None:
-            return await self._rpc.call(group, ScanStringsRpc(cursor, min(count, NAMES_MAX))).wait()
-        return 0, [self.name_of(key) for key in self._catalogue.keys.strings if self._catalogue_value(key)]
+        if group is None:
+            return 0, []
+        return await self._rpc.call(group, ScanStringsRpc(cursor, min(count, NAMES_MAX))).wait()
 
     async def clear_namespace(self, namespace: str, force: bool) -> None:
         """Delete the strings of a namespace that is being deleted. Without `force`, raise InUse if it has any."""
@@ -159,26 +148,17 @@ class StringService(BrokerService):
         outcomes = await self.run([operation])
         return outcomes.items[0]
 
-    async def store(self, operations: list[Operation], is_import: bool = False) -> None:
-        """Run all the operations, a page at a time. This needs feature level 7.
-
-        `_move` sets `is_import`. Its writes bypass `run`, which would wait for that very move to end.
-        """
+    async def store(self, operations: list[Operation]) -> None:
+        """Run all the operations, a page at a time."""
         while operations:
-            page = first_page(operations[:IMPORTS_PER_COMMAND])
-            topic = self._catalogue.topic(STRINGS_TOPIC)
-            if is_import and topic:
-                outcomes = await self._write(topic.groups[0], page, is_import)
-            else:
-                outcomes = await self.run(page)
+            outcomes = await self.run(operations[:STORED_PER_COMMAND])
             operations = operations[len(outcomes.items) :]
 
     async def count(self, database: int) -> int:
         group = await self._group()
-        if group is not None:
-            return (await self._rpc.call(group, CountStringsRpc()).wait()).get(database, 0)
-        _, names = await self.scan(cursor=0, count=0)  # the catalogue returns all its strings at once
-        return sum(1 for name in names if database_of(name) == database)
+        if group is None:
+            return 0
+        return (await self._rpc.call(group, CountStringsRpc()).wait()).get(database, 0)
 
     async def _write(self, group: int, operations: list[Operation], is_import: bool = False) -> Outcomes:
         grows = any(operation.action in GROWING for operation in operations)
@@ -190,64 +170,32 @@ class StringService(BrokerService):
 
         return await through_overload(self._clock, send)
 
-    # Strings in the catalogue
-
     async def _group(self) -> int | None:
-        """Return the strings' Raft group, or None if there is none yet. First finish any move that has begun."""
+        """Return the strings' Raft group, or None if there is none yet."""
+        if self._catalogue.keys.strings:
+            async with self._moving:
+                await move_strings(self._catalogue, self)
         topic = self._catalogue.topic(STRINGS_TOPIC)
-        if topic is not None and self._catalogue.keys.strings:
-            await self._move()
         return None if topic is None else topic.groups[0]
 
-    async def _move(self) -> None:
-        """Move the strings from the catalogue to their own Raft group.
-
-        Several nodes may do this at once. The first `MoveStrings` creates the Raft group and freezes the
-        catalogue's strings, and the second drops them. The group ignores a node's import that arrives after a
-        client has written.
-        """
-        async with self._moving:
+    async def create_group(self) -> int:
+        """Create the strings' Raft group unless it exists, and return it."""
+        async with self._creating:
             if self._catalogue.topic(STRINGS_TOPIC) is None:
                 await self._keys.submit(MoveStrings(is_done=False, avoid=self._metadata.unreachable_nodes()))
-            table = self._catalogue.keys
-            operations = [
-                set_operation(self.name_of(key), value, table.deadlines.get(key))
-                for key, value in table.strings.items()
-            ]
-            await self.store(operations, is_import=True)
-            if table.strings:
-                await self._keys.submit(MoveStrings(is_done=True, avoid=[]))
+        topic = self._catalogue.topic(STRINGS_TOPIC)
+        assert topic is not None, "a command returns once the local catalogue has applied it"
+        return topic.groups[0]
 
-    async def _run_in_catalogue(self, operation: Operation) -> Outcome:
-        keys = list(map(self.key_of, operation.names))
-        if operation.action in READS:
-            values = [self._catalogue_value(key) for key in keys]
-            if sum(len(value) for value in values if value) > REPLY_BYTES_MAX:
-                return Outcome(matched=0, values=[], refusal="too_large")
-            return Outcome(len(values) - values.count(None), values)
-        # The catalogue cannot increment a value or set several at once. Those need the strings' Raft group.
-        if operation.action not in ("set", "delete", "expire") or len(operation.values) > 1:
-            await self._metadata.require_level(LEVEL_7)
-            return await self._run_one(operation)
-        change = ChangeKeys(
-            operation.action,
-            keys,
-            operation.values[0].data if operation.values else b"",
-            operation.deadline,
-            operation.deadline_ms,
-            operation.conditions,
-            operation.token,
-            operation.wants_previous,
-        )
-        matched, previous = await self._keys.change(change).wait()
-        return Outcome(matched, [None if previous is None else Value(previous)])
+    # For node/migrations/redis_strings.py
 
-    def _catalogue_value(self, key: str) -> Value | None:
-        table = self._catalogue.keys
-        now_ms = max(self._clock.wall_ms(), self._catalogue.log_time_ms)
-        if key not in table.strings or table.is_expired(key, now_ms):
-            return None
-        return Value(table.strings[key], table.deadlines.get(key))
+    async def import_all(self, group: int, operations: list[Operation]) -> None:
+        while operations:
+            outcomes = await self._write(group, first_page(operations[:STORED_PER_COMMAND]), is_import=True)
+            operations = operations[len(outcomes.items) :]
+
+    async def drop_from_catalogue(self) -> None:
+        await self._keys.submit(MoveStrings(is_done=True, avoid=[]))
 
     # Topics that replace strings
 
@@ -301,7 +249,3 @@ class StringService(BrokerService):
                         delete = Command(request=None, operations=[Operation("delete", [name])])
                         await replica.submit(encode_command(delete)).wait()
             await time_slice.maybe_yield()
-
-
-def set_operation(name: str, value: bytes, deadline_ms: int | None) -> Operation:
-    return Operation("set", [name], [Value(value)], "never" if deadline_ms is None else "at", deadline_ms or 0)

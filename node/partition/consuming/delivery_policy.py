@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from cluster.admission.rates import TokenBucket
-from cluster.model.features import LEVEL_7, LEVEL_8
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.delivery.lease_owners import NO_DEADLINE_MS, is_connection, is_node_owner, is_share_owner
 from node.dispatch.command_chunks import QueuedCommand, ignore_result
@@ -23,6 +21,7 @@ from node.partition.publish import PublishHandler
 from node.state.commands import lease_expiry
 from node.state.commands import leases as lease_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from plait.common.token_bucket import TokenBucket
 from replication.runtime.environment import Clock
 
 
@@ -158,8 +157,7 @@ class DeliveryPolicy:
                 # survive a leader change.
                 is_soft = is_connection(consumer.consumer_id)
             else:  # Kafka's share consumers can get soft leases even without the setting
-                # A soft lease passes no gate, and could not be replicated while this node lacks its owner's level.
-                is_soft = _is_soft_share(reservation, dispatcher, state) and publishes.features() >= LEVEL_7
+                is_soft = _is_soft_share(reservation, dispatcher, state)
             if is_soft:
                 shared = state.shared[consumer.subscription]
                 soft.append(SoftLease(reservation, shared, lease_ms, publishes.log_time_ms, reservation.records))
@@ -205,7 +203,7 @@ def _expire_zero_ttl(
     Such a record may go only to a consumer that was already waiting. Its TTL is stored as 1 ms, so it must be kept
     from a consumer that attached later in that millisecond, and from basic.get, which never waits.
     """
-    if not state.is_queue or publishes.features() < LEVEL_8:
+    if not state.is_queue:
         return []
     is_basic_get = is_node_owner(reservation.consumer.consumer_id)
     # The records below `end` arrived before the consumer.
@@ -250,9 +248,8 @@ def _is_current(lease: SoftLease, state: PartitionState) -> bool:
 def _lease_command(dispatcher: Dispatcher, reservation: Reservation, lease_ms: int) -> QueuedCommand:
     consumer = reservation.consumer
     command = lease_commands.lease(consumer.subscription, consumer.consumer_id, lease_ms, reservation.ranges)
-    # Optional arguments are added only where needed, because older nodes do not accept them. They are positional,
-    # so `large` (the reservation used the higher in-flight limits) needs `whole_groups` before it.
-    if dispatcher.large:
+    # Optional arguments are added only where needed, which keeps the entry short.
+    if dispatcher.large:  # the reservation used the higher in-flight limits
         command += [consumer.whole_groups, dispatcher.large]
     elif consumer.whole_groups:
         command.append(consumer.whole_groups)

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
-from cluster.model.features import LEVEL_6, LEVEL_7
 from node.delivery.lease_owners import connection_of, is_connection, is_share_owner
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
 from node.dispatch.command_chunks import FIRST_STEP_RUNS
@@ -129,12 +128,10 @@ class LeaseExpiry:
             self.release_dead_nodes()
 
     def _with_loss(self, command: list[Any], loss: Loss) -> list[Any]:
-        """Append `loss`, saying whether requeuing counts towards the delivery limit, if all nodes support it."""
-        if self._context.features() < LEVEL_6:
-            return command
+        """Append `loss`, saying whether requeuing counts towards the delivery limit."""
         if loss.blame == Blame.SOLE and self._partition_count() > 1:
             loss = loss._replace(blame=Blame.SOLE_SUSPECT)
-        if loss.blame == Blame.KEEP and self._context.features() >= LEVEL_7:
+        if loss.blame == Blame.KEEP:
             loss = loss._replace(blame=Blame.CANCELLED)
         return [*command, list(loss)]
 

@@ -8,7 +8,7 @@ A consumer may attach while the first partition is down. So the other partitions
 exclusive one is attached to them.
 
 Rule: a queue is deleted only after its first partition has committed that it has expired. A queue with a
-dead-letter target does not expire while any partition has pending dead letters. From LEVEL_8 on, it is also
+dead-letter target does not expire while any partition has pending dead letters. It is also
 shut down before its deletion: every partition stops serving, so that no further dead letter can appear.
 
 The fields of `usage`:
@@ -29,7 +29,6 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import QueueSettings, has_dead_letter_target
 from node.delivery.lease_owners import connection_of, is_connection, is_node_owner
 from node.dispatch.consumer import UNRANKED, Consumer
@@ -421,7 +420,7 @@ class QueueLifecycle:
     async def _shut_down_and_check(self) -> bool:
         """Return whether the queue has no dead letters left and can get no more. Raises PlaitError."""
         context = self._context
-        if not self._has_dead_letter_queue or context.features() < LEVEL_8:
+        if not self._has_dead_letter_queue:
             return True
         await context.refresh_catalogue()
         queue = context.topic(self._topic.name)

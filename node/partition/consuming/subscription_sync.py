@@ -20,7 +20,6 @@ import structlog
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import LEVEL_6
 from node.delivery.record_state import DeliveryRules
 from node.delivery.subscription import LeaseItem
 from node.dispatch.dispatcher import Dispatcher
@@ -336,14 +335,12 @@ class SubscriptionSync:
     def _on_dead_lettered(self, name: str, subscription_id: int, moved: Range, epoch: int) -> Promise[None]:
         first, last = moved
         self._traffic.dead_lettered_records += last - first + 1
-        if self._context.features() >= LEVEL_6:
-            return self._submit(subscriptions.dead_lettered(name, subscription_id, first, last, epoch))
-        return self._submit(subscriptions.dead_lettered(name, subscription_id, first, last))
+        return self._submit(subscriptions.dead_lettered(name, subscription_id, first, last, epoch))
 
     def _drop_undecodable(self, name: str, item: LeaseItem) -> None:
-        # Both commands settle the records. Only the newer one counts them as discarded.
-        build = leases.drop_undecodable if self._context.features() >= LEVEL_6 else leases.ack
-        self._submit(build(name, [item]))  # if this fails, the lease expires and the drop is retried
+        self._submit(
+            leases.drop_undecodable(name, [item])
+        )  # if this fails, the lease expires and the drop is retried
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

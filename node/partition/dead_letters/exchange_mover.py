@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from cluster.catalogue.topics import Topic
 from cluster.model.dead_letter_counts import counts_header, cycle_queues, first_and_last_deaths
-from cluster.model.features import LEVEL_7, LEVEL_11
+from cluster.model.features import LEVEL_11
 from node.delivery.record_state import REASONS
 from node.partition.context import PartitionContext, TargetPartition
 from node.partition.counters import TrafficCounters
@@ -258,8 +258,7 @@ class ExchangeMover:
             except PlaitError as error:
                 records = _acceptable_records(error, sequence)
                 may_accept_prefix = 0 < records <= total
-                # Below feature level 7, the log has no command that confirms only a part of a batch.
-                if attempt == PART_ATTEMPTS or not may_accept_prefix or self._context.features() < LEVEL_7:
+                if attempt == PART_ATTEMPTS or not may_accept_prefix:
                     raise
         return records
 

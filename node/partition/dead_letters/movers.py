@@ -76,8 +76,7 @@ class Movers:
     def apply_settings(self, settings: Settings) -> None:
         """Update the dead-letter target, creating the mover when one is first configured."""
         target = settings.dead_letter
-        context = self._context
-        has_byte_limit = limits_bytes(settings, context.features())
+        has_byte_limit = limits_bytes(settings)
         if has_byte_limit != self._limits_bytes:
             self._limits_bytes = has_byte_limit
             self._backfill_sizes(wanted=self._limits_bytes)

@@ -19,7 +19,6 @@ from typing import Any, Protocol
 
 import structlog
 
-from cluster.model.features import LEVEL_8
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Published
 from node.raft_groups.final_answers import is_final
@@ -174,7 +173,7 @@ class DeadLetterMover:
                 try:
                     if outbox.former:
                         await self._fence(outbox.former)
-                    elif outbox.pinned != target and self._context.features() >= LEVEL_8:
+                    elif outbox.pinned != target:
                         await self._pin(target).wait()
                         continue  # start over, because the state may have changed during the wait
                     if not outbox.has_head:  # the outbox was emptied while `_fence` waited

@@ -23,10 +23,8 @@ from typing import Any, NamedTuple
 
 import structlog
 
-from cluster.admission.rates import TokenBucket
 from cluster.catalogue.topics import Topic
 from cluster.model.dead_letter_counts import COUNTS
-from cluster.model.features import LEVEL_6
 from cluster.model.topic_settings import QueueSettings
 from node.partition.context import PartitionContext, TargetPartition
 from node.partition.dead_letters.queue_mover import MOVE_RETRY_MS
@@ -45,6 +43,7 @@ from node.state.dead_letter_outbox import (
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.redrive import NO_SUBSCRIPTION, TARGET_DELETED, RedriveSpec
 from node.structures.ranges import Range, extend
+from plait.common.token_bucket import TokenBucket
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.headers.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
@@ -260,7 +259,7 @@ class RedriveMover:
                 return "", PAST_TTL
             partition = self._partition_in(target, spec, letter)
             return f"{target.name}/{partition}/{target.groups[partition]}", ""
-        if reason == FROM_TOPIC and self._context.features() >= LEVEL_6:
+        if reason == FROM_TOPIC:
             return self._source_subscription(letter)
         return "", reason
 

@@ -23,7 +23,6 @@ async def shut_down_queue(queue: Topic, submit: Callable[[int, list[Any]], Promi
     """Make each partition refuse publishes and consumers, dead-letter what has expired, and discard the rest.
 
     Partition 0 is shut down first, since its leader completes the deletion if the caller fails. Safe to repeat.
-    The cluster must be at LEVEL_8: in older releases, any partition that expires deletes the whole queue at once.
     Raises PlaitError.
     """
     # `usage.unused` adds `served_ms` to a partition's idle time, and expires it at the limit: here, at once.

@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from cluster.admission.limit_log import LimitLog
-from cluster.model.features import LEVEL_7, LEVEL_9
 from node.partition.context import PartitionContext
 from node.partition.mailbox import Submit
 from node.partition.redis.stream_reader import StreamReader
@@ -115,16 +114,7 @@ class StreamGroupReads:
 
     def propose(self, request: Sequence[int], operation: int, name: bytes, arguments: list[Any]) -> Promise[Any]:
         """Propose an operation on the group `name`. `request` identifies it, so that a retry is applied once."""
-        context = self._context
-        limits = self.group_limits()
-        # Older nodes do not accept the optional arguments, so each is passed only from its feature level on.
-        if context.features() >= LEVEL_9:
-            keeps_order = True  # equally idle entries are claimed in order of delivery or nack, not of ID
-            command = stream_groups.apply(request, operation, name, arguments, limits, keeps_order)
-        elif limits:
-            command = stream_groups.apply(request, operation, name, arguments, limits)
-        else:
-            command = stream_groups.apply(request, operation, name, arguments)
+        command = stream_groups.apply(request, operation, name, arguments, self.group_limits(), keeps_order=True)
         message = Submit(command)
         message.promise.then(self._note_limit)
         self._post(message)
@@ -132,8 +122,7 @@ class StreamGroupReads:
 
     def group_limits(self) -> list[int]:
         """Return a command's limits on groups, consumers and pending entries. [] selects lower, default ones."""
-        context = self._context
-        allows_high_limits = context.features() >= LEVEL_7 and context.pressure.memory_percent < 100
+        allows_high_limits = self._context.pressure.memory_percent < 100
         return list(LIMITS) if allows_high_limits else []
 
     def _note_limit(self, done: Promise[Any]) -> None:

@@ -6,9 +6,6 @@ where the last pass ended. The work is throttled and runs in a thread, for one p
 
 Rule: a pass removes a record only if a newer committed record has its key, if it is a tombstone that a pass saw at
 least `tombstone_ms` ago, or if its transaction was aborted. It keeps the last stable record and all after it.
-
-Each range of removed offsets is a "gap". A partition starts with a limit on their number, which the leader *lifts*
-by setting a flag in a `compact` command.
 """
 
 from __future__ import annotations
@@ -24,6 +21,7 @@ import structlog
 
 from cluster.model.kafka_configs import SegmentRules
 from cluster.model.topic_settings import Settings, TopicSettings
+from node.migrations.gap_limit import GapLimit
 from node.partition.context import PartitionContext
 from node.partition.kafka.segments import KafkaSegments
 from node.partition.mailbox import Submit
@@ -207,7 +205,7 @@ class LogCleaner:
         self._term = 0  # 0 while this replica does not lead
         self._running = False
         self._not_before_ms = 0  # the earliest log time for the next pass
-        self._lift_not_before_ms = 0  # the earliest log time for the next attempt to lift the gap limit
+        self._gap_limit = GapLimit()
         self._work_percent = WORK_PERCENT
         self._duty_cycle = DutyCycle(context.clock, lambda: self._work_percent)
         self._tombstones_removed_before = 0  # tombstones below this offset have been removed
@@ -236,9 +234,8 @@ class LogCleaner:
 
     def poll(self, log_time_ms: int) -> None:
         """Lift the gap limit and start a compaction pass, if they are due."""
-        if self._can_lift_limit and self._lift_not_before_ms <= log_time_ms:
-            self._lift_not_before_ms = log_time_ms + PASS_INTERVAL_MS
-            self._post(Submit(retention.compact(b"", lift_limit=True)))  # removes no records
+        if self._gap_limit.lift_due_ms(self._state, log_time_ms) == log_time_ms:
+            self._post(Submit(self._gap_limit.lift(log_time_ms)))
         due_ms = self._pass_due_ms(log_time_ms)
         if due_ms is not None and due_ms <= log_time_ms:
             self._running = True
@@ -246,19 +243,8 @@ class LogCleaner:
 
     def due_ms(self, log_time_ms: int) -> int | None:
         """Return the log time at which `poll` next has work, or None."""
-        if self._can_lift_limit:
-            return max(self._lift_not_before_ms, log_time_ms)
-        return self._pass_due_ms(log_time_ms)
-
-    @property
-    def _can_lift_limit(self) -> bool:
-        """Whether this partition has gaps and is still limited.
-
-        Such gaps come from an old release, or from deleted Redis stream entries.
-        """
-        compacted = self._state.compaction
-        has_had_gaps = compacted.end > 0
-        return has_had_gaps and not compacted.is_unlimited
+        lift_ms = self._gap_limit.lift_due_ms(self._state, log_time_ms)
+        return self._pass_due_ms(log_time_ms) if lift_ms is None else lift_ms
 
     def _pass_due_ms(self, log_time_ms: int) -> int | None:
         """Return the log time at which a pass is next due, or None if one is running or there is no work."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from cluster.model.features import FEATURES
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.partition.length_limit import LengthLimiter, length_limit_of
 from node.partition.retention.topic_retention import retention_point
@@ -53,7 +52,7 @@ async def _evicted(
     evicted = 0
     estimated = False
     # A limit declared through AMQP counts only ready messages, and replaces the limit on the whole backlog.
-    amqp_limit = length_limit_of(settings, FEATURES)  # as if the cluster had the highest feature level
+    amqp_limit = length_limit_of(settings)
     if amqp_limit is not None:
         ranges = list(LengthLimiter(state).in_delivery_order(state.next_offset))
         ready = count(ranges)

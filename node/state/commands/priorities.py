@@ -1,4 +1,4 @@
-"""The commands that replace scaled AMQP priorities with exact ones (node/partition/priority_upgrade.py).
+"""The commands that replace scaled AMQP priorities with exact ones (node/migrations/priorities.py).
 
 Before feature level 7, AMQP's priorities were stored scaled down to ten levels. Level 7 ended the scaling, and
 level 8 added these commands to correct the priorities that were already stored.

@@ -15,27 +15,7 @@ from tests.compat.new_features.refusals import Refusal, Sample
 from tests.compat.new_features.routes import Routes
 from tests.levels.declarations import Declared
 
-UNKNOWN_CHARACTER = "fair_by ?with a character that the node's Python does not know"
-SAMPLES = [
-    Sample("fair_by", "key"),
-    Sample(UNKNOWN_CHARACTER, "header:\u0378"),  # no version of Unicode assigns it
-    Sample("leader_rack", "a"),
-    Sample("strict_priorities", True),
-    Sample("delayed-retry-type", "all", required={"delayed-retry-min": 1_000}),
-    Sample("delayed-retry-min", 1_000),
-    Sample("delayed-retry-max", 2_000),
-    Sample("audience_claim", "client_id"),
-    Sample("expand_claim", True),
-    Sample("kubernetes", True),
-    Sample("background_delay_ms", 20),
-    Sample("leader_locality_s", 600),
-    Sample("load_imbalance_percent", 500),
-    Sample("silence_ms", 3_000),
-    Sample("slow_host_ms", 5_000),
-    Sample("compare_interval_s", 7_200),
-    Sample("moves_paused", 1),
-    Sample("follower_reads", 0),
-]
+SAMPLES: list[Sample] = []
 """A value for each new setting, key and class of values."""
 NO_SAMPLE = Sample("command", None)
 """For a request that is new as a whole."""
@@ -57,31 +37,11 @@ REFUSED_KEYS = {
 }
 """The routes to a field that holds settings or keys. Each of its new keys is sent by all of them."""
 
-REFUSED = {
-    "catalogue ChangeMirrors": refusals.MIRROR,
-    "catalogue SetOwnedItems": refusals.OWN_ITEMS,
-    "catalogue RequestComparison": refusals.COMPARE,
-    "partition redrive fields keeps_schedule": refusals.RESTORE_INTO_QUEUE,
-}
+REFUSED: dict[str, list[Refusal]] = {}
+"""The requests for each command that is new as a whole."""
 
 FALLBACKS: dict[Fallback, list[str]] = {
-    fallbacks.set_passwords: [
-        "catalogue CreateAccount password_hash ?with SHA-512",
-        "catalogue ChangePassword password_hash ?with SHA-512",
-        "catalogue PutAccount password_hash ?with SHA-512",
-        "catalogue RotatePassword password_hash ?with SHA-512",
-    ],
-    fallbacks.set_kafka_credential: ["catalogue SetCredential password_hash ?with SHA-512"],
-    fallbacks.log_in_with_imported_hash: ["catalogue UpgradePassword password_hash ?with SHA-512"],
-    fallbacks.apply_users_and_permissions: [
-        "catalogue PutAccountKeepingLogins password_hash ?with SHA-512",
-        "catalogue ReplacePermissions",
-    ],
-    fallbacks.resize: [
-        "catalogue ResizeSpreadTopic",
-        "partition hold_for_resize",
-        "partition release_resize_hold",
-    ],
+    fallbacks.resize: ["partition hold_for_resize", "partition release_resize_hold"],
     fallbacks.deduplicate_in_two_partitions: [
         "entry DEDUPLICATES_ANYWHERE",
         "partition claim_dedup_ids",
@@ -95,103 +55,15 @@ FALLBACKS: dict[Fallback, list[str]] = {
         "rpc RunRpc",
     ],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
-    fallbacks.nack_with_delayed_retry: [
-        "catalogue CreateLocalTopic",
-        "partition nack",
-        "partition configure rules retry_type",
-        "partition configure rules retry_min_ms",
-        "partition configure rules retry_max_ms",
-        "rpc WitnessedCountsRpc",
-    ],
-    fallbacks.get_dead_letter: ["rpc PendingDeadLettersRpc"],
-    fallbacks.send_to_sqs_groups: ["partition configure rules fair_by"],
-    fallbacks.subscribe: ["partition create rules fair_by"],
-    fallbacks.redrive_to_queue: ["partition redrive fields target_has_delay"],
-    fallbacks.pipeline_and_nack_in_redis: [
-        "entry HAS_STAMP stamp request ?with a predecessor",
-        "partition apply keeps_order",
-        "rpc PipelinedAppendRpc",
-    ],
-    fallbacks.transact_in_kafka: ["partition begin_checked", "rpc VerifyParticipantRpc"],
-    fallbacks.commit_and_delete_kafka_groups: ["coordinator DeleteGroup unstages ?set", "rpc WasRestoredRpc"],
-    fallbacks.read_kafka_in_a_rack: ["rpc ServeReadersRpc"],
-    fallbacks.read_offsets_topic: ["rpc ReadOffsetLogRpc"],
-    fallbacks.wait_in_redis: ["rpc CountSyncedRpc"],
-    fallbacks.pipeline_in_redis: ["rpc SequenceRpc", "rpc UnrepeatableSequenceRpc"],
 }
 """The parts that a node would use for each request, if the cluster allowed them."""
 
 NO_CLIENT: dict[str, list[str]] = {
-    "The controller or a partition's leader proposes it on its own.": [
-        "catalogue ExplainedMove",
-        "catalogue SetHomes",
-        "catalogue RecordComparison",
-        "catalogue RecordMismatch",
-        "catalogue RecordRepair",
-    ],
-    "It needs a mismatch, which only a comparison records.": ["catalogue KeepReplica"],
-    "Below its level, a node tells the mirror to do without.": [
-        "catalogue ApproveFinish",
-        "catalogue RecordCopiedGroups",
-    ],
-    "A node proposes it when it starts.": ["catalogue EnableAuthentication password_hash ?with SHA-512"],
-    "Only old logs have the command.": ["catalogue PutUser password ?with SHA-512"],
-    "Only Kafka and SQS send the command, and they have no name for this setting.": [
-        "catalogue ChangeTopicIf settings fair_by",
-        f"catalogue ChangeTopicIf settings {UNKNOWN_CHARACTER}",
-        "catalogue ChangeTopicIf settings leader_rack",
-        "catalogue ChangeTopicIf settings strict_priorities",
-    ],
-    "It follows from a queue's setting, which the catalogue refuses.": [
-        "partition configure rules strict_priorities"
-    ],
-    "A subscription has no such setting.": [
-        "partition create rules strict_priorities",
-        "partition create rules retry_type",
-        "partition create rules retry_min_ms",
-        "partition create rules retry_max_ms",
-    ],
-    "It needs a mirror's claim, which the catalogue refuses.": [
-        "partition claim",
-        "partition expect_batch",
-        "partition finish",
-        "partition plan_return",
-        "partition skip_to",
-        "rpc ClaimMirrorRpc",
-        "rpc CopyPageRpc",
-        "rpc DescribeMirrorRpc",
-        "rpc FinishMirrorRpc",
-        "rpc PlanReturnRpc",
-    ],
-    "It is part of a restore. An upgraded node refuses every restore, and the test always sends RESTORE.": [
-        "catalogue RestoreSpreadTopic",
-        "partition set_origin",
-        "rpc DescribeImportRpc",
-        "rpc TrimImportRpc",
-    ],
-    "Below its level, a node sends the producer to its coordinator. See zones/test_transactions.py.": [
-        "rpc AddToTransactionRpc",
-        "rpc CompleteTransactionRpc",
-        "rpc InitProducerRpc",
-        "rpc StageGroupOffsetsRpc",
-        "rpc TicketRpc",
-        "rpc TransactionOwnerRpc",
-    ],
-    "It is for Kafka's transaction protocol 2, which librdkafka lacks. See zones/test_transactions.py.": [
-        "rpc JoinWithUsualGroupsRpc",
-        "rpc NoteRegistrationRpc",
-    ],
     "Below its level, a node makes no claims. See test_access_upgrade.py.": [
         "catalogue ClaimGroup",
         "catalogue ReleaseGroups",
     ],
-    "Only 0.5.0 sends it.": [
-        "rpc BeginWithParticipantsRpc",
-    ],
-    "An archive's writer uses it once the cluster offers it. See test_archive_upgrade.py.": [
-        "catalogue RecordClaim",
-        "catalogue RecordCheckpoint",
-    ],
+    "Only a cluster below the floor gets it. See test_full_stop.py.": ["catalogue ActivateWithoutOldNodes"],
 }
 """By reason, the parts that no request causes in a mixed cluster."""
 

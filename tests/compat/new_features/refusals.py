@@ -12,7 +12,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from plait.wire.queue_arguments import ARGUMENTS
-from tests.compat.gateway_load import redis_client
 from tests.compat.new_features.mixed_cluster import SUBSCRIBED
 from tests.compat.new_features.routes import Routes
 from tests.compat.scenario import client_of
@@ -222,13 +221,12 @@ def _issuer(via: Routes, name: str, sample: Sample) -> dict:
 
 
 def issuer_by_sdk(via: Routes, name: str, sample: Sample) -> None:
-    keys = None if sample.key == "kubernetes" else via.surroundings.provider.key_set
     with via.sdk() as client:
-        client.add_issuer(name, keys=keys, **_issuer(via, name, sample))
+        client.add_issuer(name, keys=via.surroundings.provider.key_set, **_issuer(via, name, sample))
 
 
 def issuer_by_apply(via: Routes, name: str, sample: Sample) -> None:
-    keys = {} if sample.key == "kubernetes" else json.loads(via.surroundings.provider.key_set)
+    keys = json.loads(via.surroundings.provider.key_set)
     _apply(via, name, issuers={name: _issuer(via, name, sample) | keys})
 
 
@@ -278,46 +276,9 @@ def _plain_backup(via: Routes, name: str, _: Sample) -> None:
     _back_up(via, name, {})
 
 
-def _backup_and_queue(via: Routes, name: str, sample: Sample) -> None:
-    _plain_backup(via, name, sample)
-    _plain_queue(via, name, sample)
-
-
 def restore(via: Routes, name: str, _: Sample) -> None:
     via.cli("restore", via.surroundings.folder / name, "--only", name)
 
 
-def restore_into(via: Routes, name: str, _: Sample) -> None:
-    via.cli("restore", via.surroundings.folder / name, "--only", name, "--into", name)
-
-
 RESTORE_PLAIN_QUEUE = Refusal(restore, _plain_backup, older_nodes_may_act=True)
 RESTORE_QUEUE = [Refusal(restore, _backup_with_sample)]
-RESTORE_INTO_QUEUE = [Refusal(restore_into, _backup_and_queue, is_visible=False)]
-
-
-# Whole commands
-
-
-def _stream_to_mirror(via: Routes, name: str, _: Sample) -> None:
-    with redis_client(via.surroundings.other_broker.ready()["redis"]) as client:
-        client.xadd(name, {"body": "mirrored"})
-
-
-def mirror(via: Routes, name: str, _: Sample) -> None:
-    via.cli(
-        "mirror", "from", f"redis://{via.surroundings.other_broker.ready()['redis']}", "--only", name, "--once"
-    )
-
-
-def owner_by_apply(via: Routes, name: str, _: Sample) -> None:
-    _apply(via, name, owner=name)
-
-
-def compare_by_cli(via: Routes, *_: object) -> None:
-    via.cli("cluster", "compare")
-
-
-MIRROR = [Refusal(mirror, _stream_to_mirror)]
-OWN_ITEMS = [Refusal(owner_by_apply)]
-COMPARE = [Refusal(compare_by_cli, is_visible=False)]

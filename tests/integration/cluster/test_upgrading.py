@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cluster.model import commands
-from cluster.model.features import FEATURES, LEVEL_5, LEVEL_6
+from cluster.model.features import FEATURES, FLOOR
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder
 from plait.wire.errors import BadRequest, NotLeader, StorageDamaged, Unavailable
@@ -21,8 +21,7 @@ from replication.runtime.promise import Promise
 from tests.integration.clusters import NODES, POLL_S, WAIT_S, Member, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 from tests.sampling import sampled
-
-OLD = LEVEL_5 - 1
+from tests.scaled_priorities import scaling_priorities, without_migration
 
 
 async def refused(ask: Callable[[], Promise[Any]]) -> None:
@@ -39,17 +38,17 @@ async def refused(ask: Callable[[], Promise[Any]]) -> None:
 async def test_partition_feature_waits_until_all_nodes_support_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.node.FEATURES", LEVEL_5)
+    monkeypatch.setattr("node.node.FEATURES", FLOOR)
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
         await retrying(lambda: cluster.node(1).broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test"))
         monkeypatch.undo()
         for node_id in NODES:
-            await refused(lambda: cluster.node(2).broker.publisher.originals("orders", ["id"]))
+            await refused(lambda: cluster.node(2).broker.admin.resize("orders", 2, 0))
             await cluster.kill(node_id)
             await cluster.start(node_id)
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
-        assert await retrying(lambda: cluster.node(2).broker.publisher.originals("orders", ["id"])) == {}
+        await retrying(lambda: cluster.node(2).broker.admin.resize("orders", 2, 0))
         assert await retrying(lambda: cluster.node(2).broker.queues.purge("orders")) == 2
 
 
@@ -65,7 +64,7 @@ async def test_activated_feature_excludes_older_nodes_across_restarts(
             assert group is not None
             await node.groups.log_of(group.group, group.replica).snapshot_now()
         await cluster.kill(3)
-        monkeypatch.setattr("node.node.FEATURES", OLD)
+        monkeypatch.setattr("node.node.FEATURES", FLOOR)
         older = Member(cluster, 3)
         with pytest.RaisesGroup(pytest.RaisesExc(BadRequest, match="the version the other nodes run")):
             with trio.fail_after(WAIT_S):
@@ -85,7 +84,7 @@ async def test_node_reports_a_command_from_a_newer_version(
 ) -> None:
     async with running_node(tmp_path):
         pass
-    monkeypatch.setattr("node.node.FEATURES", OLD)
+    monkeypatch.setattr("node.node.FEATURES", FLOOR)
     monkeypatch.delitem(commands.CATALOGUE.kinds, 75)  # ActivateFeatures
     with pytest.RaisesGroup(pytest.RaisesExc(StorageDamaged, match="newer version of Plait .* start this node")):
         async with running_node(tmp_path):
@@ -95,17 +94,14 @@ async def test_node_reports_a_command_from_a_newer_version(
 async def test_single_broker_refuses_a_downgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_node(tmp_path) as node:
         assert node.metadata.catalogue.features == FEATURES, "from the first moment on"
-    monkeypatch.setattr("node.node.FEATURES", OLD)
+    monkeypatch.setattr("node.node.FEATURES", FLOOR)
     with pytest.RaisesGroup(pytest.RaisesExc(BadRequest, match="version")):
         async with running_node(tmp_path):
             pass
 
 
 @pytest.mark.parametrize("queue_type", sampled(["classic", "quorum"], quick=["classic"]))
-async def test_scaled_priorities_become_exact_on_every_replica_with_the_last_node(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, queue_type: str
-) -> None:
-    monkeypatch.setattr("node.node.FEATURES", LEVEL_6)
+async def test_scaled_priorities_become_exact_on_every_replica(tmp_path: Path, queue_type: str) -> None:
     arguments = {"x-max-priority": 20, "x-queue-type": queue_type}
     settings = parse_declaration("jobs", "/", arguments, durable=True, auto_delete=False).settings()
     old = [(priority, ()) for priority in (0, 1, 4, 20, 19, 2) * 40]
@@ -120,13 +116,12 @@ async def test_scaled_priorities_become_exact_on_every_replica_with_the_last_nod
         await retrying(lambda: cluster.node(1).broker.publisher.publish("jobs", 0, batch, "test"))
 
     async with running_cluster(tmp_path) as cluster:
-        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", settings))
-        await publish(old)
-        monkeypatch.undo()
-        for node_id in NODES:
-            await cluster.kill(node_id)
-            await cluster.start(node_id)
-        await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
+        with scaling_priorities(), without_migration():
+            await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", settings))
+            await publish(old)
+            for node_id in NODES:
+                await cluster.kill(node_id)
+        await cluster.start(*NODES)
         await publish([(10, ())])
         states = [each.state for node in cluster.nodes for each in node.replicas.all_partitions()]
         await until(lambda: all(state.next_offset > len(old) and state.has_exact_priorities for state in states))

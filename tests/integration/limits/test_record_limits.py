@@ -9,9 +9,8 @@ from unittest.mock import patch
 import pytest
 
 import plait
-from cluster.model.features import LEVEL_6
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
-from node.records.validation import INLINE_HEADERS_MAX, LEVEL_6_DECOMPRESSED_BYTES, check_batch
+from node.records.validation import INLINE_HEADERS_MAX, check_batch
 from plait.client.publishing.accumulator import Compression
 from plait.testing.broker_process import BrokerProcess
 from plait.wire.batch import (
@@ -70,7 +69,7 @@ async def test_compression_bypasses_no_limit(tmp_path: Path, kind: str, codec: s
 
 @pytest.mark.parametrize("codec", COMPRESSED)
 async def test_large_compressed_record_reaches_every_reader(address: str, codec: Compression) -> None:
-    value = bytes(LEVEL_6_DECOMPRESSED_BYTES + 1)
+    value = bytes((16 << 20) + 1)
     async with plait.connect(address, namespace=codec) as client:
         topic, queue = await client.topic("files", cleanup="compact"), await client.queue("jobs")
         for target in (topic, queue):
@@ -119,7 +118,7 @@ async def test_record_with_too_many_headers_does_not_fail_its_batch(address: str
 
 async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> None:
     builder = BatchBuilder(1_000, "zstd")
-    builder.append(bytes(LEVEL_6_DECOMPRESSED_BYTES), headers=[("", b"")] * (RECORD_HEADERS_MAX + 1))
+    builder.append(bytes(16 << 20), headers=[("", b"")] * (RECORD_HEADERS_MAX + 1))
     (tmp_path / "data").mkdir()
     async with running_node(tmp_path / "data") as node:
         await node.broker.admin.create("topic", "old", {"retention_ms": None}).wait()
@@ -136,16 +135,9 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
     assert (message.value, message.header_items) == (record.value, list(record.headers))
 
 
-def test_batch_that_older_nodes_cannot_read_is_refused_during_an_upgrade() -> None:
-    batch = batch_of(bytes(LEVEL_6_DECOMPRESSED_BYTES), compression="zstd")
-    limits = BatchLimits(RECORD_BYTES_MAX, RECORD_BYTES_MAX)
-    with pytest.raises(BatchInvalid, match="decompressed"):
-        check_batch(batch, read_header(batch), limits, LEVEL_6 - 1, DECODED_BYTES_MAX)
-
-
 def test_many_headers_are_not_validated_on_the_event_loop() -> None:
     batch = with_headers(100, "none", records=INLINE_HEADERS_MAX // 100 + 1)
     header = read_header(batch)
     with pytest.raises(BatchInvalid):
-        check_batch(batch, header, BatchLimits(), LEVEL_6, INLINE_BYTES_MAX)
-    assert check_batch(batch, header, BatchLimits(), LEVEL_6, DECODED_BYTES_MAX) is batch
+        check_batch(batch, header, BatchLimits(), INLINE_BYTES_MAX)
+    assert check_batch(batch, header, BatchLimits(), DECODED_BYTES_MAX) is batch

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from cluster.model.features import LEVEL_6, LEVEL_7
 from node.node import NodeSettings
 from plait.wire.batch import read_header
 from plait.wire.errors import StorageDamaged
@@ -60,12 +59,10 @@ def rot(path: Path, *positions: int) -> None:
     path.write_bytes(data)
 
 
-@pytest.mark.parametrize("level", [LEVEL_6, LEVEL_7])
-async def test_wal_files_become_segments_only_once_rollback_is_ruled_out(level, tmp_path, monkeypatch):
-    monkeypatch.setattr("node.node.FEATURES", level)
+async def test_wal_files_become_segments_in_a_new_cluster(tmp_path):
     async with running_cluster(tmp_path, SMALL) as cluster:
         log = log_of(cluster, await fill(cluster))
-        assert any(section.wal_bytes for section in log.sections) == (level == LEVEL_7)
+        assert any(section.wal_bytes for section in log.sections)
 
 
 async def test_wal_files_become_segments_after_a_restart(tmp_path):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from inspect import Parameter, signature
 
+import cbor2
+
 from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_11
 from cluster.transactions.serials import epoch_of, serial_of
 from node.delivery.record_state import LEASED, READY, Blame
@@ -63,9 +65,8 @@ class PartitionLog(LogGenerator):
                 self.label = _label(item)
                 if item[0] == stream_groups.apply.number and len(item) < 7:
                     self.label = f"stream group {stream_groups.Operation(item[2]).name}"
-                yield Proposal(
-                    entries.KIND_COMMANDS, 0, 0, entries.encode_commands(self.now_ms, [item], self.level)
-                )
+                version = entries.VERSION_DISCARDS if self.level >= 6 else entries.VERSION
+                yield Proposal(entries.KIND_COMMANDS, 0, 0, cbor2.dumps([version, self.now_ms, [item]]))
 
     # Choices
 

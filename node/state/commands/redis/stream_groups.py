@@ -160,12 +160,11 @@ def apply(
     arguments: list[Any],
     limits: Sequence[int] = (),
     keeps_order: bool = False,
-    /,
 ) -> list[Any]:
     """Apply an `Operation`. Its cost depends on the pending entries, and is usually small.
 
-    With `keeps_order` (feature level 9), entries that are equally idle are claimed in the order of their
-    deliveries or nacks, and not of their IDs.
+    Entries that are equally idle are claimed in the order of their deliveries or nacks. Replay only: entries from
+    before level 9 lack `keeps_order`, and claim them in the order of their IDs.
     """
     if operation not in _OPERATIONS:
         raise NewerVersion(f"this version does not know the stream group operation {operation}; upgrade this node")

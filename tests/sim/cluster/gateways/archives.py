@@ -10,10 +10,10 @@ import trio
 from msgspec import msgpack
 
 from node.broker.consume.receive_types import ReceiveOptions
-from node.broker.redis.strings import set_operation
 from node.delivery.lease_owners import COUNTED_REQUEST
 from node.records.entries import KIND_BATCH, batch_of
 from node.records.export_pages import decode_page
+from node.redis_strings.operations import set_operation
 from node.state.commands import imports
 from node.state.commands.table import apply_command
 from node.state.machine import PartitionState

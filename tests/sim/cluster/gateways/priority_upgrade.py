@@ -1,4 +1,4 @@
-"""An AMQP priority queue that is filled at feature level 6. The level rises during the faults."""
+"""An AMQP priority queue that is filled with scaled priorities. They are migrated during the faults."""
 
 from __future__ import annotations
 
@@ -9,16 +9,13 @@ from unittest.mock import patch
 
 import trio
 
-from cluster.catalogue.machine import Catalogue
-from cluster.model.features import FEATURES, LEVEL_6, LEVEL_7
 from node.broker.consume.receive_types import ReceiveOptions
 from node.broker.facade import Broker
-from node.partition import priority_upgrade
-from node.state.commands import leases, priorities, queues
-from plait.wire.batch.builder import Headers
+from node.migrations import priorities as migration
+from node.state.commands import leases, priorities
 from plait.wire.errors import PlaitError
-from plait.wire.headers.delivery import PRIORITY, PRIORITY_MAX
-from plait.wire.queue_arguments import AMQP_PRIORITY, parse_declaration
+from plait.wire.queue_arguments import parse_declaration
+from tests.scaled_priorities import priority_headers, scaling_priorities, start_migration, without_migration
 from tests.sim.cluster.gateways.workload import ACKNOWLEDGED, Client, Workload, surely, until
 from tests.sim.crash import Survival
 
@@ -29,10 +26,6 @@ PREPARED = 30
 BACKLOG_MAX = 90
 READ_BYTES = 400
 """So small that an upgrade takes many commands."""
-
-
-def priority_headers(priority: int) -> Headers:
-    return [(PRIORITY, b"%d" % min(priority, PRIORITY_MAX)), (AMQP_PRIORITY, b"%d" % priority)]
 
 
 class PriorityUpgrade(Workload):
@@ -50,26 +43,29 @@ class PriorityUpgrade(Workload):
         self._confirmed: set[bytes] = set()
         self._acks_sent: set[int] = set()
         self._is_upgrading = False
-        self._level = LEVEL_6
-        trio.lowlevel.spawn_system_task(self._raise_level)  # the nodes start before `prepare`
+        self._was_interrupted = False
+        trio.lowlevel.spawn_system_task(self._upgrade)  # the nodes start before `prepare`
 
-    async def _raise_level(self) -> None:
-        with (
-            patch.object(Catalogue, "features_supported", property(self._supported)),
-            patch.object(priority_upgrade, "READ_BYTES", READ_BYTES),
-        ):
-            await until(lambda: self.is_prepared)
-            for level in self.random.choice(((FEATURES,), (LEVEL_7, FEATURES))):
-                with trio.move_on_after(self.random.uniform(0.2, 2)):
-                    await self.healed.wait()
-                self._level = level
-                for life in self._world.lives():
-                    assert life.node is not None, "it serves"
-                    life.node._feature_upgrader.reconcile()
+    async def _upgrade(self) -> None:
+        with patch.object(migration, "READ_BYTES", READ_BYTES):
+            with without_migration():
+                with scaling_priorities():
+                    await until(lambda: self.is_prepared)
+                    await self._wait_a_while()
+                if self.random.random() < 0.5:  # as level 7, which stored exact priorities after the scaled ones
+                    await self._wait_a_while()
+                await until(self._has_no_proposals)  # in an upgrade, a new leader has applied them
+            for life in self._world.lives():
+                start_migration(life.node)
             await trio.sleep_forever()
 
-    def _supported(self, catalogue: Catalogue) -> int:
-        return min(self._level, catalogue.node_table.features)
+    async def _wait_a_while(self) -> None:
+        with trio.move_on_after(self.random.uniform(0.2, 2)):
+            await self.healed.wait()
+
+    def _has_no_proposals(self) -> bool:
+        partitions = [each for life in self._world.lives() for each in life.node.replicas.all_partitions()]
+        return all(each.publishes.proposed_next <= each.state.next_offset for each in partitions if each.leader)
 
     async def prepare(self, broker: Broker) -> None:
         client = Client(self._world.lives()[0], self.clients_per_node + 1)
@@ -115,9 +111,9 @@ class PriorityUpgrade(Workload):
                 self._is_upgrading = True
                 self._world.nursery.start_soon(self._kill_leader)
             elif number == priorities.finish_priorities.number:
+                if self._is_upgrading and self._was_interrupted:
+                    self.reached("priority upgrade resumed")
                 self._is_upgrading = False
-            elif self._is_upgrading and number == queues.settings_barrier.number:
-                self.reached("priority upgrade resumed")
             elif self._is_upgrading and number == leases.lease.number:
                 self.broken("work: a message is leased before all priorities are exact")
 
@@ -126,6 +122,7 @@ class PriorityUpgrade(Workload):
         topic = catalogue and catalogue.topic("work")
         for life in self._world.lives():
             if topic and life.leads_group(topic.groups[0]) and not self.healed.is_set():
+                self._was_interrupted = self._is_upgrading
                 life.box.crash(Survival.KILLED, 300)
 
     async def finish(self, client: Client) -> None:

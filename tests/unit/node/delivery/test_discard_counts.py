@@ -7,8 +7,7 @@ from typing import Any
 import cbor2
 import pytest
 
-from cluster.model.features import LEVEL_5
-from node.records.entries import KIND_COMMANDS, encode_commands
+from node.records.entries import KIND_COMMANDS
 from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from replication.machine.interface import Entry
@@ -84,7 +83,7 @@ def test_deleted_subscription_reports_its_backlog_and_loses_its_totals(command: 
 def test_entries_and_snapshots_keep_their_format_below_feature_level_6() -> None:
     state = PartitionState(is_queue=True)
     state.apply(batch_entry(1, 0, b"a", b"b"))
-    payload = encode_commands(1, [[Command.PURGE, "", 0, 2, False]], LEVEL_5)
+    payload = cbor2.dumps([1, 1, [[Command.PURGE, "", 0, 2, False]]])
     state.apply(Entry(2, 1, KIND_COMMANDS, 0, 0, payload))
     assert (cbor2.loads(payload)[0], cbor2.loads(state.snapshot())[0]) == (1, 3)
     assert state.discards.unreported == {("", "purged"): 2}

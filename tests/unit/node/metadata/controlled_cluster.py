@@ -10,6 +10,7 @@ import trio
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.model.commands import (
+    ActivateFeatures,
     AddNode,
     Bootstrap,
     Command,
@@ -18,6 +19,8 @@ from cluster.model.commands import (
     Reassign,
     RegisterNode,
 )
+from cluster.model.definition_commands import ChangeClusterSettings
+from cluster.model.features import FEATURES
 from cluster.placement.assignment import Assignment
 from node.metadata.controller import Controller, ControllerSettings
 from replication.runtime.actor import ActorScheduler
@@ -32,9 +35,11 @@ class Cluster:
     def __init__(self, scheduler: ActorScheduler) -> None:
         self.metadata = CatalogueHarness(founded=False)
         self.metadata.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
-        self.metadata.do(AddNode(44, "n4", "n4:2", "n4:1", "", 1, 2))
+        self.metadata.do(AddNode(44, "n4", "n4:2", "n4:1", "", FEATURES, 2))
         for node in (1, 2, 3, 4):
-            self.metadata.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
+            self.metadata.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", FEATURES))
+        self.metadata.value(ActivateFeatures(FEATURES, 2))
+        self.metadata.value(ChangeClusterSettings({"load_imbalance_percent": None}, [], 2))  # no surveys
         self.complete_move(METADATA_GROUP)
         self.up = {1, 2, 3, 4}
         self.controller = Controller(

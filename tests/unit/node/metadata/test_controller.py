@@ -12,12 +12,12 @@ from cluster.catalogue.cluster_settings import MOVES_DEFAULT
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.catalogue.replica_plans import ReplicaPlans
 from cluster.model.commands import (
-    ActivateFeatures,
     ChangeNode,
     CreateTopic,
     Reassign,
     RegisterNode,
 )
+from cluster.model.features import FEATURES
 from cluster.model.kafka_configs import CREATED
 from cluster.model.redis_key_commands import MoveStrings
 from node.metadata.controller import Controller, ControllerSettings
@@ -131,8 +131,7 @@ async def test_rebalancing_checks_each_group_a_few_times(autojump_clock: MockClo
 async def test_internal_groups_of_an_existing_cluster_spread_over_racks(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         for node, rack in enumerate("aabc", start=1):
-            it.metadata.value(RegisterNode(node, f"n{node}", 2, 2, f"n{node}:1", f"n{node}:2", rack, 7))
-        it.metadata.value(ActivateFeatures(7, 3))
+            it.metadata.value(RegisterNode(node, f"n{node}", 2, 2, f"n{node}:1", f"n{node}:2", rack, FEATURES))
         it.metadata.value(MoveStrings(False, [4], 3))
         await settle(it)
         assignments = [each for _, each in it.metadata.catalogue.assignments.items()]
@@ -140,20 +139,20 @@ async def test_internal_groups_of_an_existing_cluster_spread_over_racks(autojump
         assert all({3, 4} < set(each.voters.values()) for each in assignments)
 
 
-async def test_kafka_topic_with_two_replicas_gets_a_third_from_level_7(autojump_clock: MockClock) -> None:
+async def test_kafka_topic_with_two_replicas_gets_a_third(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         kafka = {"replicas": 2, "attributes": {CREATED: "id"}}
-        for level in (6, 7):
-            for node in (1, 2, 3, 4):
-                it.metadata.value(RegisterNode(node, f"n{node}", 2, level, f"n{node}:1", f"n{node}:2", "", level))
-            it.metadata.value(ActivateFeatures(level, 3))
-            (group,) = it.metadata.value(CreateTopic("topic", f"kafka{level}", kafka, 3)).groups
-            assert len(it.assignment(group).voters) == (3 if level == 7 else 2)
-            it.metadata.value(CreateTopic("topic", f"native{level}", {"replicas": 2}, 3))
-            await settle(it)
+        (group,) = it.metadata.value(CreateTopic("topic", "kafka", kafka, 3)).groups
+        assert len(it.assignment(group).voters) == 3
+        it.metadata.value(
+            Reassign(group, it.assignment(group).epoch, [[1, 1], [2, 1]], [], 3)
+        )  # as before level 7
+        it.complete_move(group)
+        it.metadata.value(CreateTopic("topic", "native", {"replicas": 2}, 3))
+        await settle(it)
         topics = [each for each in it.metadata.catalogue.topics() if not each.internal]
         voters = {each.name: len(it.assignment(each.groups[0]).voters) for each in topics}
-        assert voters == {"kafka6": 3, "native6": 2, "kafka7": 3, "native7": 2}
+        assert voters == {"kafka": 3, "native": 2}
 
 
 async def test_a_death_that_cannot_commit_is_proposed_again_only_after_it_fails(autojump_clock: MockClock) -> None:

@@ -10,7 +10,6 @@ import trio
 from trio.testing import MockClock
 
 from cluster.catalogue import handlers
-from cluster.catalogue.command_features import feature_to_propose
 from cluster.catalogue.machine import Catalogue, Result
 from cluster.model.commands import (
     Bootstrap,
@@ -20,11 +19,11 @@ from cluster.model.commands import (
     Reassign,
     RegisterNode,
     RemoveNode,
-    decode_command,
     encode_command,
 )
-from cluster.model.features import FEATURES, LEVEL_5
+from cluster.model.features import FEATURES, FLOOR
 from node.metadata.feature_upgrade import FeatureUpgrader
+from node.metadata.service import payload_level
 from node.raft_groups.command_replica import CommandReplica
 from node.raft_groups.log_gate import LogGate
 from plait.wire.errors import NotLeader
@@ -34,7 +33,7 @@ from replication.runtime.actor import ActorScheduler
 from replication.runtime.promise import Promise
 from tests.unit.replication.runtime.actor_helpers import TrioClock
 
-OLD = LEVEL_5 - 1
+OLD = FLOOR
 
 
 class Cluster:
@@ -42,9 +41,7 @@ class Cluster:
 
     def __init__(self, scheduler: ActorScheduler) -> None:
         self.catalogue = Catalogue()
-        gate = LogGate(
-            lambda: self.catalogue.features, lambda payload: feature_to_propose(decode_command(payload))
-        )
+        gate = LogGate(lambda: self.catalogue.features, payload_level)
         self.replica = CommandReplica(
             scheduler, "metadata", self, lambda name, _: NotLeader(name), lambda: None, gate
         )
@@ -90,6 +87,9 @@ class Cluster:
             )
         return first
 
+    def has_quorum(self, is_up) -> bool:
+        return sum(map(is_up, (1, 2, 3))) >= 2
+
     # state machine interface
 
     def apply_command(self, index: int, command: bytes) -> Result:
@@ -106,14 +106,15 @@ class Cluster:
 
 
 @asynccontextmanager
-async def cluster() -> AsyncIterator[Cluster]:
+async def cluster(levels=(OLD, OLD, OLD)) -> AsyncIterator[Cluster]:
     async with trio.open_nursery() as nursery:
         scheduler = ActorScheduler(TrioClock(), lambda actor, error: None)
         nursery.start_soon(scheduler.run)
         it = Cluster(scheduler)
         await it.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
-        for node in (1, 2, 3):
-            await it.start(node, 1, OLD)
+        for node, level in enumerate(levels, 1):
+            await it.start(node, 1, level)
+        await it.settle()
         yield it
         assert scheduler.failures == 0
         nursery.cancel_scope.cancel()
@@ -161,3 +162,28 @@ async def test_in_flight_registration_of_an_old_node_blocks_the_upgrade(autojump
         await it.start(2, 4, FEATURES)
         await it.settle()
         assert it.catalogue.features == FEATURES
+
+
+async def test_cluster_below_the_floor_rises_with_a_majority(autojump_clock: MockClock) -> None:
+    async with cluster([FLOOR - 1] * 3) as it:
+        await it.start(1, 2, FEATURES)
+        await it.settle()
+        assert it.catalogue.features < FLOOR
+        assert it.submit(ChangeNode(3, "leaving", 3)).error, "only commands that lead to the floor are proposed"
+        await it.start(2, 2, FEATURES)
+        await it.settle()
+        assert (it.catalogue.features, it.upgrader.alarm_ns) == (FEATURES, None)
+        assert (await it.do(ChangeNode(3, "leaving", 3))).error is None
+        assert "version" in str((await it.start(3, 2, FLOOR - 1)).error)
+        assert (await it.start(3, 3, FEATURES)).error is None
+
+
+async def test_majority_does_not_leave_a_node_of_the_last_release_behind(autojump_clock: MockClock) -> None:
+    async with cluster([FLOOR - 1, FLOOR - 1, FLOOR - 1, FLOOR]) as it:
+        for node in (1, 2):
+            await it.start(node, 2, FEATURES)
+        await it.settle()
+        assert it.catalogue.features < FLOOR
+        await it.start(3, 2, FEATURES)
+        await it.settle()
+        assert it.catalogue.features == FLOOR

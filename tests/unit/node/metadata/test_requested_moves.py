@@ -5,16 +5,10 @@ import trio
 
 from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.replica_plans import ReplicaPlans
-from cluster.model.commands import ActivateFeatures, ChangeNode, RegisterNode, ResizeTopic
+from cluster.model.commands import ChangeNode, ResizeTopic
 from cluster.model.move_commands import RequestMove
-from plait.wire.errors import BadRequest, Unavailable
+from plait.wire.errors import BadRequest
 from tests.unit.node.metadata.controlled_cluster import cluster
-
-
-def upgrade(it):
-    for node in (1, 2, 3, 4):
-        it.metadata.value(RegisterNode(node, f"n{node}", 2, 2, f"n{node}:1", f"n{node}:2", "", 7))
-    it.metadata.value(ActivateFeatures(7, 3))
 
 
 def request(it, group, *nodes):
@@ -35,7 +29,6 @@ async def settle(it):
 
 async def test_an_uneven_placement_stays_until_the_topic_is_given_a_replication_factor(autojump_clock):
     async with cluster() as it:
-        upgrade(it)
         groups = it.create(8)
         for group in groups:
             it.metadata.value(request(it, group, 2))
@@ -50,7 +43,6 @@ async def test_an_uneven_placement_stays_until_the_topic_is_given_a_replication_
 @pytest.mark.parametrize("loss", ["dead", "draining"])
 async def test_a_repair_replaces_only_the_lost_node_and_keeps_the_requested_count(loss, autojump_clock):
     async with cluster() as it:
-        upgrade(it)
         (group,) = it.create(1)
         it.metadata.value(ResizeTopic("t", 0, 1, 4))
         it.metadata.value(request(it, group, 3, 4, 2))
@@ -68,8 +60,6 @@ async def test_a_repair_replaces_only_the_lost_node_and_keeps_the_requested_coun
 async def test_a_cancellation_restores_the_state_before_all_requests_also_from_a_snapshot():
     async with cluster() as it:
         (group,) = it.create(1)
-        it.metadata.refused(request(it, group, 4), Unavailable)
-        upgrade(it)
         before = it.assignment(group)
         it.metadata.value(request(it, group, 4))
         it.metadata.value(request(it, group, 4, 1))

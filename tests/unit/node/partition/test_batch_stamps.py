@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from cluster.model.features import FEATURES
 from cluster.model.topic_settings import settings_from
 from node.partition.publish import Publish
 from node.records.decompress import DECODED_BYTES_MAX
@@ -28,4 +27,4 @@ def test_a_wrong_highest_timestamp_is_corrected():
         builder.append(b"x", timestamp_ms=timestamp_ms)
     right = builder.build()
     wrong = with_max_timestamp(right, -1)
-    assert check_batch(wrong, read_header(wrong), BatchLimits(), FEATURES, DECODED_BYTES_MAX) == right
+    assert check_batch(wrong, read_header(wrong), BatchLimits(), DECODED_BYTES_MAX) == right

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.model.features import LEVEL_6, LEVEL_7
 from cluster.model.topic_settings import settings_from
 from node.delivery.lease_owners import NO_DEADLINE_MS
 from node.delivery.record_state import Blame, Loss
@@ -16,7 +13,7 @@ from node.dispatch.consumer import Consumer
 from node.partition import length_limit
 from node.partition.mailbox import Alarm, ConsumersGone, Submit
 from node.partition.publish import BatchKind, Publish
-from node.records.entries import KIND_BATCH, decode_commands, read_attributes
+from node.records.entries import KIND_BATCH, decode_commands
 from node.state.commands.priorities import finish_priorities
 from node.state.commands.queues import evict, set_sizes
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -38,13 +35,6 @@ class AmqpQueue(Queue):
         """The (lease id, first, last) of the deliveries."""
         self.partition.post(Submit(finish_priorities()))  # the job of a task, and this queue runs none
         self.commit()
-
-    def set_features(self, level):
-        partition = self.partition
-        partition._context = replace(partition._context, features=lambda: level)
-        partition.publishes.features = partition._context.features
-        partition.update_limits()
-        self.lead()
 
     def publish(self, sizes, priority=0, ttl_ms=None):
         builder = BatchBuilder()
@@ -169,23 +159,6 @@ def test_admission_counts_uncommitted_batches_leases_and_acks():
     sent = [queue.publish([size]) for size in (6, 1)]
     queue.commit()
     assert [each.error is None for each in sent] == [True, False]
-
-
-def test_a_queue_gets_the_new_rules_only_when_every_node_knows_them():
-    queue = AmqpQueue({"x-max-length": 1, "x-max-length-bytes": 500, "x-max-priority": 255})
-    queue.set_features(LEVEL_6)
-    for _ in range(2):
-        queue.publish([1], 200)
-        queue.commit()
-    assert queue.ready() == [1]
-    stored = [read_attributes(entry.payload)[0] for entry in queue.group.log if entry.kind == KIND_BATCH]
-    assert {(each.priority, each.size_bytes) for each in stored} == {(7, 0)}
-    queue.set_features(LEVEL_7)
-    queue.consume(1)
-    queue.commit()
-    queue.publish([500], 200)
-    queue.commit()
-    assert (queue.window.leased_count, queue.ready(), queue.window.ready_bytes) == (1, [2], 500)
 
 
 def test_the_size_table_stops_growing_at_its_limit(monkeypatch):

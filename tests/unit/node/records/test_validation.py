@@ -8,7 +8,6 @@ import pytest
 import trio
 import trio.testing
 
-from cluster.model.features import FEATURES
 from node.records import validation
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_VALIDATE_RECORDS, BatchValidator
@@ -108,7 +107,7 @@ def test_timestamps_of_many_records_are_checked_in_a_thread() -> None:
     for _ in range(validation.INLINE_PARSE_RECORDS + 1):
         builder.append(b"x", None, b"\0", 5_000)
     batch = builder.build()
-    check = partial(validation.check_batch, batch, read_header(batch), BatchLimits(), FEATURES)
+    check = partial(validation.check_batch, batch, read_header(batch), BatchLimits())
     assert check(INLINE_BYTES_MAX) == batch
     assert check(INLINE_BYTES_MAX, timestamps=range(1, 9_000)) is None
     assert check(DECODED_BYTES_MAX, timestamps=range(1, 9_000)) == batch

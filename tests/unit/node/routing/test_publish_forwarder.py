@@ -81,7 +81,6 @@ class Node:
             peers,
             incarnation,
             NodePressure(),
-            lambda: FEATURES,
         )
 
     def publish(self, value: bytes, priority: str = "", compression: str = "gzip") -> Promise[Published]:

@@ -9,7 +9,6 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from cluster.model.features import LEVEL_7
 from node.delivery.record_state import OVERFLOW, UNDELIVERED
 from node.partition.dead_letters.queue_mover import WARNING_INTERVAL_MS, DeadLetterMover
 from node.partition.mailbox import Published
@@ -49,12 +48,14 @@ async def test_failure_is_logged_once_a_minute_or_when_its_reason_changes(
         return rejected(NotFound("it is not there") if len(tried) <= 90 else Overloaded("it is full"))
 
     async with trio.open_nursery() as nursery:
+        queue = _Queue()
+        queue.outbox.pinned = "dead"
         letters = DeadLetterMover(
             DeadLetterSource("jobs", 7),
             "dead",
-            _Queue(),
+            queue,
             source_of(b"x")[1],
-            cast(Any, SimpleNamespace(tasks=_Tasks(nursery), clock=TrioClock(), features=lambda: LEVEL_7)),
+            cast(Any, SimpleNamespace(tasks=_Tasks(nursery), clock=TrioClock())),
             send,
             lambda moved: Promise(),
             lambda queue: Promise(),

@@ -12,34 +12,32 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 
-from cluster.model.features import LEVEL_8
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import AttributeIndex
-from node.partition.context import PartitionContext
 from node.records.decompress import decode_in_thread
 from node.records.delivery_options import OptionCache, parse_options
 from node.records.entries import KEEPS_SENDERS, KIND_BATCH, batch_of, read_envelope
-from node.state.commands import priorities, queues
+from node.state.commands import priorities
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, BatchInvalid, PlaitError, StorageDamaged
 from plait.wire.headers.delivery import PRIORITY_MAX
 from replication.machine.interface import Entry
+from replication.runtime.environment import Clock, Tasks
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
 READ_BYTES = 256 << 10
 NEWER_BYTES_MAX = 256 << 10
 """The scan ends after this many bytes in a row of entries with exact priorities. The first such entry is not
-enough: a new leader that had not learned of LEVEL_7 yet may have written a few scaled ones after it.
+enough: a new leader that had not learned of level 7 yet may have written a few scaled ones after it.
 """
 RETRY_MS = 100
 
 
-def needs_upgrade(state: PartitionState, settings: QueueSettings, features: int) -> bool:
-    # Level 7 ended the scaling, but the commands that correct old priorities need level 8.
-    is_due = features >= LEVEL_8 and not state.has_exact_priorities and not state.imported.is_active
+def needs_upgrade(state: PartitionState, settings: QueueSettings) -> bool:
+    is_due = not state.has_exact_priorities and not state.imported.is_active
     # A queue whose priorities fit into the ten levels never had them scaled.
     return is_due and settings.rules.highest_priority > PRIORITY_MAX
 
@@ -48,34 +46,30 @@ async def upgrade_priorities(
     state: PartitionState,
     settings: QueueSettings,
     log: GroupLog,
-    context: PartitionContext,
+    clock: Clock,
+    tasks: Tasks,
     submit: Callable[[list[list[Any]]], Promise[None]],
     is_wanted: Callable[[], bool],
 ) -> None:
     """Scan the log and commit the exact priorities, for as long as `is_wanted` is true.
 
-    `is_wanted` must become false once FINISH_PRIORITIES is applied or the term ends.
+    The leader has applied all entries of earlier terms, so it knows every scaled priority. `is_wanted` must become
+    false once FINISH_PRIORITIES is applied or the term ends.
     """
     offset = 0
     bytes_since_scaled = 0
-    has_barrier = False
     while is_wanted():
         window = state.shared[QUEUE_SUBSCRIPTION].window
         offset = window.first_unsettled(offset)
         try:
-            if not has_barrier:
-                # The barrier makes later leaders wait for this version of the cluster's metadata, which includes
-                # feature level 8. So every entry with scaled priorities precedes the barrier in the log.
-                await submit([queues.settings_barrier(context.catalogue_version())]).wait()
-                has_barrier = True
-            elif offset >= state.next_offset or bytes_since_scaled >= NEWER_BYTES_MAX:
+            if offset >= state.next_offset or bytes_since_scaled >= NEWER_BYTES_MAX:
                 await submit([priorities.finish_priorities()]).wait()
             else:
                 entries = await _read_batches(log, offset)
                 scaled = [entry for entry in entries if _is_before_level_7(entry)]
                 if scaled:
                     # `decode_in_thread` supplies the last argument, `max_bytes`.
-                    exact = await decode_in_thread(context.tasks, partial(_exact_priorities, scaled, settings))
+                    exact = await decode_in_thread(tasks, partial(_exact_priorities, scaled, settings))
                     await submit(_corrections(window.attributes, exact)).wait()
                     bytes_since_scaled = 0
                 else:
@@ -83,7 +77,7 @@ async def upgrade_priorities(
                 read_end = max((entry.base_offset + entry.record_count for entry in entries), default=0)
                 offset = max(offset + 1, read_end)  # advance even if nothing was readable
         except PlaitError:
-            await context.clock.sleep_ms(RETRY_MS)
+            await clock.sleep_ms(RETRY_MS)
 
 
 def _is_before_level_7(entry: Entry) -> bool:
