@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.compare.install import NOT_BUILT, ROOT, cache, run
 
-RELEASE = "e93e791d"
+RELEASE = "c317a611"
 """The commit of the latest release."""
 BASE = "localhost/plait-base"
 CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
