@@ -11,10 +11,9 @@ import pytest
 from plait import NotFound
 from tests.compat.processes import CURRENT, RELEASES, TIMEOUT_S, Broker, extract_release, wait_until
 from tests.compat.scenario import client_of, read, take
+from tests.compat.survivor import VALUES, populate
 from tests.compat.three_nodes import three_nodes
 from tests.integration.clusters import free_port
-
-VALUES = [b"%d" % number for number in range(6)]
 
 
 def recover(folder, *flags):
@@ -32,6 +31,31 @@ def is_replicated(client) -> bool:
 
 
 @pytest.mark.verify
+@pytest.mark.parametrize("release", RELEASES[:-1])
+def test_survivor_of_an_older_release_keeps_its_data_and_refuses_the_old_nodes(tmp_path, release):
+    """The current SDK refuses these releases, so no client stays connected, as one does in the next test."""
+    version = extract_release(tmp_path, release)
+    folder = tmp_path / "node-2"
+    with three_nodes(version, tmp_path) as (first, survivor, third):
+        first.ready(), survivor.ready(), third.ready()
+        third.stop()  # from here on, every acknowledged write is on the survivor
+        version.run("tests.compat.survivor", survivor.address)
+        first.__exit__()
+        survivor.__exit__()
+        assert recover(folder, "--yes")[0] == 0
+        settings = {"peer": survivor.settings["peer"], "cluster_secret": "compatibility-test"}
+        with Broker(CURRENT, folder, **settings) as recovered, client_of(recovered.address) as client:
+            assert read(client.topic("events")) == [*VALUES, b"committed"]
+            assert take(client.queue("jobs").consume(), 4) == VALUES[2:]
+            with client.topic("events").subscribe("audit") as subscription:
+                assert next(subscription).offset == 3
+            first.start(version)
+            first.wait()
+            assert "replaced with `plait recover`" in (tmp_path / "node-1" / "log").read_text()
+            assert recovered.logged_errors() == []
+
+
+@pytest.mark.verify
 @pytest.mark.parametrize("release", ["current", RELEASES[-1]])
 def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_path, release):
     version = CURRENT if release == "current" else extract_release(tmp_path, release)
@@ -41,15 +65,8 @@ def test_survivor_becomes_a_cluster_that_new_nodes_join_and_old_ones_cannot(tmp_
         first.ready(), third.ready()
         third.stop()  # from here on, every acknowledged write is on the survivor
         with client_of(survivor.address) as client:
-            jobs, events = client.queue("jobs", lease_ms=600_000), client.topic("events")
-            jobs.publish_many(VALUES)
-            events.publish_many(VALUES)
-            assert take(jobs.consume(), 2) == VALUES[:2]
-            with events.subscribe("audit", from_="beginning") as subscription:
-                assert len(list(islice(subscription, 3))) == 3
-                subscription.commit()
-            with client.transaction("committed") as transaction:
-                transaction.publish(events, b"committed")
+            populate(client)
+            jobs, events = client.queue("jobs"), client.topic("events")
             reader = events.read(from_="beginning").__enter__()
             assert next(reader).value == VALUES[0]
             held = jobs.consume().__enter__()
