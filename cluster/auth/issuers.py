@@ -14,28 +14,15 @@ from msgspec.structs import replace
 
 from cluster.auth.claims import SCOPES, Claims, nested_claim, texts_in
 from cluster.model.account_commands import DeleteIssuer, IssuerCommand, PutIssuer
-from cluster.model.features import LEVEL_8, LEVEL_9
+from cluster.model.features import LEVEL_9
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
 
 ISSUERS_MAX = 32
 Text = Annotated[str, Meta(min_length=1, max_length=1_000)]
 Key = dict[str, str]
 """The public fields of a JSON Web Key."""
-FIELD_LEVELS = {
-    "name": LEVEL_8,
-    "url": LEVEL_8,
-    "audience": LEVEL_8,
-    "user_claim": LEVEL_8,
-    "users": LEVEL_8,
-    "close_on_expiry": LEVEL_8,
-    "fetches_keys": LEVEL_8,
-    "keys": LEVEL_8,
-    "revision": LEVEL_8,
-    "audience_claim": LEVEL_9,
-    "expand_claim": LEVEL_9,
-    "kubernetes": LEVEL_9,
-}
-"""A field above LEVEL_8 is stored only when it is in use, so that older snapshots keep their bytes."""
+LATER_FIELDS = {"audience_claim": LEVEL_9, "expand_claim": LEVEL_9, "kubernetes": LEVEL_9}
+"""The feature levels of the fields that are newer than issuers. Such a field is stored only when it is in use."""
 
 
 class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
@@ -91,8 +78,8 @@ class Issuer(Struct, frozen=True, forbid_unknown_fields=True):
         """Return the form for commands, snapshots and backups."""
         fields: dict[str, Any] = msgspec.to_builtins(self)
         defaults = Issuer(self.name, self.url, self.audience)
-        for name, level in FIELD_LEVELS.items():
-            if level > LEVEL_8 and fields[name] == getattr(defaults, name):
+        for name in LATER_FIELDS:
+            if fields[name] == getattr(defaults, name):
                 del fields[name]
         return fields
 

@@ -1,6 +1,6 @@
 """The feature level that a catalogue command needs when it is proposed and when it is applied.
 
-`@command` declares the level of a command and of its optional fields. `_CONTENTS` has the rules for what is inside
+`@command` declares the level of a command and of its later fields. `_CONTENTS` has the rules for what is inside
 the fields (cluster/model/level_rules.py).
 
 Replay only: the levels up to FLOOR, here and in the declarations of commands, settings and keys. The catalogue's
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from cluster.auth.issuers import FIELD_LEVELS, Issuer
+from cluster.auth.issuers import LATER_FIELDS, Issuer
 from cluster.auth.passwords import has_two_spellings, is_imported
 from cluster.auth.users import Permissions
 from cluster.catalogue.cluster_settings import ClusterSettings
@@ -30,8 +30,8 @@ from cluster.model.command_table import CATALOGUE
 from cluster.model.commands import ChangeTopic, Command
 from cluster.model.comparison_commands import RecordComparison
 from cluster.model.definition_commands import DeclareExchange, PutPolicies, PutPolicy
-from cluster.model.features import LEVEL_3, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10
-from cluster.model.level_rules import PLAIN, Each, Keys, OneOf, Record, Rule, When, for_all, level_of, struct_row
+from cluster.model.features import LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10
+from cluster.model.level_rules import PLAIN, Each, Keys, OneOf, Record, Rule, When, level_of, plain, struct_row
 from cluster.model.mirror_commands import RecordCopiedGroups
 from cluster.model.names import NAME_LEVEL
 from cluster.model.nodes import Node
@@ -48,20 +48,8 @@ from plait.wire.quotas import QUOTAS
 _TOPIC_OR_QUEUE_SETTINGS: Rule = [setting_levels(TopicSettings), setting_levels(QueueSettings)]
 _SUBSCRIPTION_SETTINGS = setting_levels(SubscriptionSettings)
 _CLUSTER_SETTINGS = setting_levels(ClusterSettings)
-_EXCHANGE_TYPES = OneOf(
-    for_all(
-        TYPES,
-        {
-            "direct": LEVEL_3,
-            "fanout": LEVEL_3,
-            "topic": LEVEL_3,
-            "headers": LEVEL_3,
-            "x-delayed-message": LEVEL_6,
-            "x-consistent-hash": LEVEL_7,
-        },
-    )
-)
-_HASH_PROPERTIES = OneOf(for_all(PROPERTIES, {"correlation_id": PLAIN, "message_id": PLAIN, "timestamp": PLAIN}))
+_EXCHANGE_TYPES = OneOf(plain(TYPES) | {"x-delayed-message": LEVEL_6, "x-consistent-hash": LEVEL_7})
+_HASH_PROPERTIES = OneOf(plain(PROPERTIES))
 _EXCHANGE_ARGUMENTS = Keys(
     {
         ALTERNATE_EXCHANGE: PLAIN,
@@ -71,33 +59,7 @@ _EXCHANGE_ARGUMENTS = Keys(
         HASH_PROPERTY: _HASH_PROPERTIES,
     }
 )
-_MATCHES = OneOf(for_all(MATCHES, {"all": LEVEL_3, "any": LEVEL_3, "all-with-x": LEVEL_3, "any-with-x": LEVEL_3}))
-_QUOTAS = Keys(
-    for_all(
-        QUOTAS,
-        {
-            "publish_bytes_per_s": LEVEL_7,
-            "consume_bytes_per_s": LEVEL_7,
-            "connections": LEVEL_7,
-            "queues": LEVEL_7,
-            "stored_bytes": LEVEL_7,
-        },
-    )
-)
-_RIGHTS = Keys(
-    for_all(
-        Permissions.__struct_fields__,
-        {
-            "configure": LEVEL_3,
-            "write": LEVEL_3,
-            "read": LEVEL_3,
-            "view": LEVEL_7,
-            "group": LEVEL_7,
-            "create": LEVEL_7,
-            "acls": LEVEL_7,
-        },
-    )
-)
+_RIGHTS = Keys(plain(Permissions.__struct_fields__))
 _HASHES: list[Rule] = [  # see cluster/auth/passwords.py
     When("from RabbitMQ", is_imported, LEVEL_7),
     When("with and without SASLprep", lambda pair: has_two_spellings(split_pair(pair)[0]), LEVEL_8),
@@ -117,7 +79,7 @@ _CONTENTS: dict[type, dict[str, Rule]] = {
     ChangeSubscription: {"settings": _SUBSCRIPTION_SETTINGS},
     definitions.PutVirtualHost: {"fields": Record(VirtualHost)},
     definitions.DeclareExchange: {"type": _EXCHANGE_TYPES, "arguments": _EXCHANGE_ARGUMENTS},
-    definitions.Bind: {"arguments": Keys({MATCH: _MATCHES})},
+    definitions.Bind: {"arguments": Keys({MATCH: OneOf(plain(MATCHES))})},
     definitions.Unbind: {"arguments": PLAIN},
     definitions.ConfigureFanout: {"attributes": PLAIN},
     definitions.PutUser: {"password": _HASHES},
@@ -125,12 +87,10 @@ _CONTENTS: dict[type, dict[str, Rule]] = {
     definitions.SetOwnedItems: {"items": PLAIN},
     definitions.ChangeClusterSettings: {"values": _CLUSTER_SETTINGS, "reset": _CLUSTER_SETTINGS},
     definitions.PutPolicy: POLICY_LEVELS,
-    definitions.PutPolicies: {
-        "policies": Each(struct_row(Policy, {"priority": PLAIN, "operator": PLAIN} | POLICY_LEVELS))
-    },
+    definitions.PutPolicies: {"policies": Each(struct_row(Policy, POLICY_LEVELS))},
     definitions.ChangeGroupConfigs: {"values": Keys({name: config.since for name, config in CONFIGS.items()})},
     definitions.ReleaseGroups: {"claims": PLAIN},
-    definitions.SetQuota: {"limits": _QUOTAS},
+    definitions.SetQuota: {"limits": Keys(plain(QUOTAS))},
     accounts.EnableAuthentication: {"password_hash": _HASHES, "decoy_key": PLAIN},
     accounts.CreateAccount: {"password_hash": _HASHES},
     accounts.ChangePassword: {"password_hash": _HASHES},
@@ -139,7 +99,7 @@ _CONTENTS: dict[type, dict[str, Rule]] = {
     accounts.SetCredential: {"password_hash": _HASHES},
     accounts.RotatePassword: {"password_hash": _HASHES},
     accounts.ChangeRights: {"patterns": _RIGHTS},
-    accounts.PutIssuer: {"fields": Keys(for_all(Issuer.__struct_fields__, FIELD_LEVELS))},
+    accounts.PutIssuer: {"fields": Keys(plain(Issuer.__struct_fields__) | LATER_FIELDS)},
     accounts.SetIssuerKeys: {"keys": PLAIN},
 }
 """The rules by command and field. A command also has those of its base classes."""

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from cluster.model.features import LEVEL_7
+from cluster.model.level_rules import PLAIN
 from cluster.model.names import check_subscription_name
 from cluster.model.subscription_settings import ISOLATION_LEVELS, READ_UNCOMMITTED
 from cluster.model.topic_settings import LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN
@@ -26,41 +26,37 @@ class Config(NamedTuple):
     default: str
     is_valid: Callable[[str], object]
     expected: str
-    since: int
-    """The feature level that the config needs."""
+    since: int = PLAIN
+    """The feature level of a config that is newer than the command that sets it."""
 
 
-def _number(default: int, low: int, high: int = INT_MAX, *, since: int) -> Config:
+def _number(default: int, low: int, high: int = INT_MAX, *, since: int = PLAIN) -> Config:
     def is_valid(text: str) -> bool:
         return re.fullmatch(r"[0-9]{1,10}", text) is not None and low <= int(text) <= high
 
     return Config(str(default), is_valid, f"a number from {low:,} to {high:,}", since)
 
 
-def _choice(default: str, choices: Sequence[str], *, since: int) -> Config:
+def _choice(default: str, choices: Sequence[str], *, since: int = PLAIN) -> Config:
     return Config(default, choices.__contains__, " or ".join(choices), since)
 
 
 CONFIGS = {
     # A member learns of a rebalance only from a heartbeat, so the interval is shorter than Kafka's 5 seconds.
-    **{f"{kind}.heartbeat.interval.ms": _number(1_000, 100, since=LEVEL_7) for kind in ("consumer", "share")},
-    **{
-        f"{kind}.session.timeout.ms": _number(45_000, 1_000, 1_800_000, since=LEVEL_7)
-        for kind in ("consumer", "share")
-    },
+    **{f"{kind}.heartbeat.interval.ms": _number(1_000, 100) for kind in ("consumer", "share")},
+    **{f"{kind}.session.timeout.ms": _number(45_000, 1_000, 1_800_000) for kind in ("consumer", "share")},
     # Harmless to ignore: it lets Kafka postpone an assignment.
-    **{f"{kind}.assignment.interval.ms": _number(0, 0, since=LEVEL_7) for kind in ("consumer", "share")},
+    **{f"{kind}.assignment.interval.ms": _number(0, 0) for kind in ("consumer", "share")},
     "share.auto.offset.reset": Config(
         "latest",
         lambda text: text in ("latest", "earliest") or _DURATION.fullmatch(text),
         "latest, earliest or by_duration:PnDTnHnMn.nS",
-        since=LEVEL_7,
     ),
-    "share.delivery.count.limit": _number(5, 1, DELIVERIES_MAX, since=LEVEL_7),
-    "share.isolation.level": _choice(READ_UNCOMMITTED, ISOLATION_LEVELS, since=LEVEL_7),
-    "share.partition.max.record.locks": _number(INT_MAX, 1, since=LEVEL_7),
-    "share.record.lock.duration.ms": _number(LEASE_MS_DEFAULT, LEASE_MS_MIN, LEASE_MS_MAX, since=LEVEL_7),
-    "share.renew.acknowledge.enable": _choice("true", ("true", "false"), since=LEVEL_7),
+    "share.delivery.count.limit": _number(5, 1, DELIVERIES_MAX),
+    "share.isolation.level": _choice(READ_UNCOMMITTED, ISOLATION_LEVELS),
+    "share.partition.max.record.locks": _number(INT_MAX, 1),
+    "share.record.lock.duration.ms": _number(LEASE_MS_DEFAULT, LEASE_MS_MIN, LEASE_MS_MAX),
+    "share.renew.acknowledge.enable": _choice("true", ("true", "false")),
 }
 SUBSCRIPTION_SETTINGS = {
     "share.delivery.count.limit": "max_deliveries",

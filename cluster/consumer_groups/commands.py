@@ -11,7 +11,7 @@ GROUP_COMMAND = 8
 GROUP_COMMANDS = CommandTable(first_byte=GROUP_COMMAND)
 
 
-@command(GROUP_COMMANDS, 1, since=2)
+@command(GROUP_COMMANDS, 1)
 class JoinGroup(Struct, frozen=True):
     """Add a member to a group. Rejoining with the same topics does not change the assignment."""
 
@@ -26,7 +26,7 @@ class JoinGroup(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(GROUP_COMMANDS, 2, since=2)
+@command(GROUP_COMMANDS, 2)
 class LeaveGroup(Struct, frozen=True):
     """Remove a member that left or whose session expired."""
 
@@ -36,7 +36,7 @@ class LeaveGroup(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(GROUP_COMMANDS, 3, since=2)
+@command(GROUP_COMMANDS, 3)
 class AcknowledgeAssignment(Struct, frozen=True):
     """Confirm that a member has released all partitions outside its assignment for this generation."""
 
@@ -46,7 +46,7 @@ class AcknowledgeAssignment(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(GROUP_COMMANDS, 4, since=2)
+@command(GROUP_COMMANDS, 4)
 class PartitionsAdded(Struct, frozen=True):
     """Record a topic's increased partition count."""
 
@@ -55,7 +55,7 @@ class PartitionsAdded(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(GROUP_COMMANDS, 5, since=2)
+@command(GROUP_COMMANDS, 5)
 class CommitAsMember(Struct, frozen=True):
     """Commit offsets, provided that the member still owns the partitions."""
 

@@ -12,7 +12,7 @@ import cbor2
 import msgspec
 from msgspec.structs import astuple
 
-from cluster.model.level_rules import Kind, Kinds, Rule, required_fields, struct_row
+from cluster.model.level_rules import PLAIN, Kind, Kinds, Rule, struct_row
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
@@ -64,7 +64,7 @@ class CommandTable:
         hints = list(get_type_hints(kind).values())
         origins = (get_origin(hint) or hint for hint in hints)
         types = [_DECODED_TYPES.get(origin, origin) for origin in origins]
-        required = required_fields(kind)
+        required = _required_fields(kind)
         self.kinds[number] = kind
         self._declarations[kind] = _Declaration(number, since, fields, hints, types, required)
 
@@ -72,7 +72,7 @@ class CommandTable:
         return self._declarations[type(command)].since
 
     def levels(self, contents: Mapping[type, Mapping[str, Rule]]) -> Kinds:
-        """Return the rule for the table's commands. Raises TypeError if a field declares no level.
+        """Return the rule for the table's commands. Raises TypeError as `row_of` does.
 
         `contents` has the rules of further fields, by command. A command also has the rules of its base classes.
         """
@@ -131,10 +131,12 @@ class CommandTable:
             raise CommandUnknown(f"invalid {kind.__name__}: {error}") from error
 
 
-def command(table: CommandTable, number: int, *, since: int, **fields: Rule) -> Callable[[type[T]], type[T]]:
+def command(
+    table: CommandTable, number: int, *, since: int = PLAIN, **fields: Rule
+) -> Callable[[type[T]], type[T]]:
     """Make a struct a command of `table` that needs the feature level `since`.
 
-    `fields` has the level or the rule (level_rules.py) of each field that has a default or is not of a plain type.
+    `fields` has the level or the rule (level_rules.py) of each field that is newer, or is not of a plain type.
     """
 
     def register(declared: type[T]) -> type[T]:
@@ -142,6 +144,15 @@ def command(table: CommandTable, number: int, *, since: int, **fields: Rule) -> 
         return declared
 
     return register
+
+
+def _required_fields(struct: Any) -> int:
+    """Count the leading fields that every encoded form has. `log_time_ms` is always one, even with a default."""
+    names = struct.__struct_fields__
+    without_default = len(names) - len(struct.__struct_defaults__)
+    if "log_time_ms" in names:
+        return int(max(without_default, names.index("log_time_ms") + 1))
+    return without_default
 
 
 def _convert(value: Any, hint: Any) -> Any:

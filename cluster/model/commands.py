@@ -3,7 +3,7 @@
 A Raft group replicates the catalogue as a log of these commands.
 
 `@command` takes the number under which a command is logged, and in `since` the feature level that it needs, and
-then the level of each optional field.
+then the level of each later field.
 
 A command gets its `log_time_ms` when it is submitted. One without a time leaves the catalogue's time as it is.
 """
@@ -19,6 +19,7 @@ from cluster.model.account_commands import AccountCommand
 from cluster.model.command_table import CATALOGUE, command
 from cluster.model.comparison_commands import ComparisonCommand
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
+from cluster.model.level_rules import PLAIN
 from cluster.model.mirror_commands import MirrorNote
 from cluster.model.redis_key_commands import KeyCommand, MoveStrings, RewindTime
 from cluster.model.subscription_commands import (
@@ -27,7 +28,7 @@ from cluster.model.subscription_commands import (
 from replication.runtime.environment import Buffer
 
 
-@command(CATALOGUE, 1, since=0, initial_nodes=0, coordinators=0)
+@command(CATALOGUE, 1, initial_nodes=PLAIN)
 class Bootstrap(Struct, frozen=True):
     """Initialize the cluster with its id and internal topics."""
 
@@ -39,7 +40,7 @@ class Bootstrap(Struct, frozen=True):
     """Partition count of the internal topic for offsets and consumer groups. Fixed for the cluster's lifetime."""
 
 
-@command(CATALOGUE, 6, since=0)
+@command(CATALOGUE, 6)
 class AddNode(Struct, frozen=True):
     """Allocate an id to a joining node. A retry with the same `disk` (data directory id) gets the same id."""
 
@@ -63,7 +64,7 @@ class AddShard(AddNode, frozen=True):
     shard: int
 
 
-@command(CATALOGUE, 291, since=7, shared_native=7)
+@command(CATALOGUE, 291, since=7)
 class SetShards(Struct, frozen=True):
     """Set the number of a host's shards. Those with higher numbers begin to leave."""
 
@@ -74,7 +75,7 @@ class SetShards(Struct, frozen=True):
     """The client address that the shards share."""
 
 
-@command(CATALOGUE, 2, since=0, start=0, native=0, peer=0, rack=0, features=0)
+@command(CATALOGUE, 2)
 class RegisterNode(Struct, frozen=True):
     """Record that a node has started or restarted, with its current addresses.
 
@@ -96,7 +97,7 @@ class RegisterNode(Struct, frozen=True):
     """The highest feature level the node supports."""
 
 
-@command(CATALOGUE, 7, since=0)
+@command(CATALOGUE, 7)
 class ChangeNode(Struct, frozen=True):
     """Set a node's host to "active", "draining" (move its replicas away) or "leaving" (drain, then remove)."""
 
@@ -105,7 +106,7 @@ class ChangeNode(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(CATALOGUE, 12, since=0)
+@command(CATALOGUE, 12)
 class SetLiveness(Struct, frozen=True):
     """Mark a node as dead or alive again. Ignored if `incarnation` is not the node's current start count."""
 
@@ -115,7 +116,7 @@ class SetLiveness(Struct, frozen=True):
     log_time_ms: int = 0
 
 
-@command(CATALOGUE, 8, since=0)
+@command(CATALOGUE, 8)
 class RemoveNode(Struct, frozen=True):
     """Remove a leaving node that has no replicas left. Its id is never reused."""
 
@@ -123,7 +124,7 @@ class RemoveNode(Struct, frozen=True):
     log_time_ms: int = 0
 
 
-@command(CATALOGUE, 3, since=0, avoid=0)
+@command(CATALOGUE, 3)
 class CreateTopic(Struct, frozen=True):
     """Create a topic or queue, with one new Raft group per partition."""
 
@@ -135,14 +136,14 @@ class CreateTopic(Struct, frozen=True):
     """Nodes that are down. They get replicas only as a last resort."""
 
 
-@command(CATALOGUE, 341, since=7, owner=7)
+@command(CATALOGUE, 341, since=7)
 class CreateOwnedTopic(CreateTopic, frozen=True):
     """Create a topic or queue that counts against a user's quotas."""
 
     owner: str = ""
 
 
-@command(CATALOGUE, 430, since=9, home=9)
+@command(CATALOGUE, 430, since=9)
 class CreateLocalTopic(CreateOwnedTopic, frozen=True):
     """Create a topic or queue whose partitions may be led near its client.
 
@@ -162,7 +163,7 @@ class SetHomes(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(CATALOGUE, 410, since=8, source=8, deadline_ms=8, scope=8)
+@command(CATALOGUE, 410, since=8)
 class RestoreTopic(CreateOwnedTopic, frozen=True):
     """Create a topic or queue that a backup is loaded into.
 
@@ -228,7 +229,7 @@ class RecordCheckpoint(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(CATALOGUE, 4, since=0)
+@command(CATALOGUE, 4)
 class DeleteTopic(Struct, frozen=True):
     """Delete a topic or queue and its Raft groups."""
 
@@ -238,7 +239,7 @@ class DeleteTopic(Struct, frozen=True):
     log_time_ms: int = 0
 
 
-@command(CATALOGUE, 9, since=0, avoid=0)
+@command(CATALOGUE, 9)
 class ResizeTopic(Struct, frozen=True):
     """Increase the partition count or change the replication factor of a topic or queue."""
 
@@ -270,7 +271,7 @@ class ChangeTopicIf(ChangeTopic, frozen=True):
     attributes: Mapping[str, Any]
 
 
-@command(CATALOGUE, 10, since=0)
+@command(CATALOGUE, 10)
 class Reassign(Struct, frozen=True):
     """Choose the nodes that should host a Raft group's replicas, with the preferred leader first."""
 
@@ -284,7 +285,7 @@ class Reassign(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(CATALOGUE, 11, since=0)
+@command(CATALOGUE, 11)
 class CompleteReassignment(Struct, frozen=True):
     """Record that a Raft group has reached its target members, so that removed replicas may be deleted."""
 
@@ -293,7 +294,7 @@ class CompleteReassignment(Struct, frozen=True):
     log_time_ms: int = 0
 
 
-@command(CATALOGUE, 5, since=0)
+@command(CATALOGUE, 5)
 class AllocateProducers(Struct, frozen=True):
     """Give a node a block of producer ids to hand out."""
 

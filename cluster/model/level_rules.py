@@ -3,18 +3,18 @@
 A command is logged as a list of its number and its fields. Its rule mirrors that structure, down to the settings
 and keys inside the fields. A value needs the highest level of any part that it has.
 
-Rule: nothing has a level by default. The functions that build rules raise at import if a part has none.
+Rule: whatever the last release does not know declares a level. Any other part needs none, but must be listed, so
+that tests/levels can compare the list with what that release knew. Only the catalogue's commands keep their older
+levels (cluster/catalogue/command_features.py).
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias
 
 from cluster.model.features import FEATURES, FIRST_FEATURE
-
-K = TypeVar("K")
 
 UNDECLARED = FEATURES + 1
 """The level of a command or field that no rule has. No cluster reaches it."""
@@ -135,28 +135,14 @@ def _highest(parts: Iterable[tuple[Rule, Any]]) -> int:
     return max((level_of(rule, value) for rule, value in parts), default=FIRST_FEATURE)
 
 
-def if_set(level: int) -> When:
-    """The rule of a field that is always written, and that older replicas ignore."""
-    return When("set", bool, level)
-
-
-def starts_with(prefix: str, level: int) -> When:
-    return When(f"starting with {prefix}", lambda text: isinstance(text, str) and text.startswith(prefix), level)
-
-
-def for_all(names: Iterable[K], rules: Mapping[K, Any]) -> dict[K, Any]:
-    """Return the rule of each name, in the order of `names`. Raises TypeError unless they match."""
-    ordered = list(names)
-    unmatched = set(ordered).symmetric_difference(rules)
-    if unmatched:
-        raise TypeError(f"declare a feature level for exactly {ordered}; these do not match: {unmatched}")
-    return {name: rules[name] for name in ordered}
+def plain(names: Iterable[Any]) -> dict[Any, Any]:
+    """List keys or values that need no level. Declare a later one as in `plain(names) | {"new": LEVEL_11}`."""
+    return dict.fromkeys(names, PLAIN)
 
 
 class Field(NamedTuple):
     name: str
     annotation: str
-    is_optional: bool
 
 
 _PLAIN_TYPES = frozenset(
@@ -168,12 +154,12 @@ _PLAIN_TYPES = frozenset(
 def row_of(owner: str, fields: Iterable[Field], rules: Mapping[str, Rule]) -> Row:
     """Return the rule of a command's fields. Raises TypeError if `rules` lacks a field that needs one.
 
-    Only a required field of a plain type needs none. It is as old as its command, since old logs would lack it.
+    A field that is not of a plain type needs a rule that lists its contents. Any other is PLAIN by default.
     """
     row: dict[str, Rule] = {}
-    for name, annotation, is_optional in fields:
+    for name, annotation in fields:
         is_plain = _PLAIN_TYPES.issuperset(re.findall(r"\w+", annotation))
-        if name not in rules and (is_optional or not is_plain):
+        if name not in rules and not is_plain:
             raise TypeError(f"field {name} of {owner} declares no feature level; see CONTRIBUTING.md")
         row[name] = rules.get(name, PLAIN)
     if not row.keys() >= rules.keys():
@@ -181,30 +167,20 @@ def row_of(owner: str, fields: Iterable[Field], rules: Mapping[str, Rule]) -> Ro
     return Row(row)
 
 
-def required_fields(struct: Any) -> int:
-    """Count the leading fields that every encoded form has. `log_time_ms` is always one, even with a default."""
-    names = struct.__struct_fields__
-    without_default = len(names) - len(struct.__struct_defaults__)
-    if "log_time_ms" in names:
-        return int(max(without_default, names.index("log_time_ms") + 1))
-    return without_default
-
-
 def struct_row(struct: Any, rules: Mapping[str, Rule]) -> Row:
     """Return the rule of a msgspec struct that is encoded as a list. Raises as `row_of` does."""
     annotations: dict[str, str] = {}
     for base in reversed(struct.__mro__):
         annotations |= vars(base).get("__annotations__", {})
-    names = struct.__struct_fields__
-    required = required_fields(struct)
-    fields = [Field(name, annotations[name], position >= required) for position, name in enumerate(names)]
+    fields = [Field(name, annotations[name]) for name in struct.__struct_fields__]
     return row_of(struct.__name__, fields, rules)
 
 
-def struct_kind(struct: Any, since: int, **rules: Rule) -> Kind:
+def struct_kind(struct: Any, since: int = PLAIN, **rules: Rule) -> Kind:
     return Kind(struct.__name__, since, struct_row(struct, rules))
 
 
 def tuple_row(named_tuple: Any, **rules: Rule) -> Row:
-    """Return the rule of a NamedTuple. Raises TypeError unless every field has one."""
-    return Row(for_all(named_tuple._fields, rules))
+    """Return the rule of a NamedTuple. A field without one of `rules` is PLAIN."""
+    assert rules.keys() <= set(named_tuple._fields), rules
+    return Row(plain(named_tuple._fields) | rules)

@@ -8,7 +8,7 @@ from typing import Literal, get_args
 from msgspec import Struct, field
 
 from cluster.model.command_table import CATALOGUE, command
-from cluster.model.level_rules import Each, OneOf, for_all
+from cluster.model.level_rules import PLAIN, Each, OneOf, plain
 
 DEADLINE_MS_MAX = 2**63 - 1
 
@@ -16,14 +16,9 @@ KeyAction = Literal["set", "delete", "expire"]
 Deadline = Literal["never", "keep", "at", "after", "extend"]
 Condition = Literal["absent", "present", "equal", "persistent", "volatile", "later", "earlier"]
 
-_ACTION_LEVELS = OneOf(for_all(get_args(KeyAction), {"set": 6, "delete": 6, "expire": 6}))
-DEADLINE_LEVELS = OneOf(for_all(get_args(Deadline), {"never": 6, "keep": 6, "at": 6, "after": 6, "extend": 6}))
-CONDITION_LEVELS = OneOf(
-    for_all(
-        get_args(Condition),
-        {"absent": 6, "present": 6, "equal": 6, "persistent": 6, "volatile": 6, "later": 6, "earlier": 6},
-    )
-)
+_ACTION_LEVELS = OneOf(plain(get_args(KeyAction)))
+DEADLINE_LEVELS = OneOf(plain(get_args(Deadline)))
+CONDITION_LEVELS = OneOf(plain(get_args(Condition)))
 
 
 @command(
@@ -31,15 +26,10 @@ CONDITION_LEVELS = OneOf(
     235,
     since=6,
     action=_ACTION_LEVELS,
-    value=6,
+    value=PLAIN,
     deadline=DEADLINE_LEVELS,
-    deadline_ms=6,
     conditions=Each(CONDITION_LEVELS),
-    token=6,
-    wants_previous=6,
-    topic_id=6,
-    request=6,
-    log_time_ms=6,
+    token=PLAIN,
 )
 class ChangeKeys(Struct, frozen=True):
     """Apply one action to each of the named keys that meets all `conditions`."""

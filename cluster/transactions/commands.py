@@ -19,7 +19,7 @@ TRANSACTION_COMMAND = 45
 TRANSACTION_COMMANDS = CommandTable(first_byte=TRANSACTION_COMMAND, omits_default=True)
 
 
-@command(TRANSACTION_COMMANDS, 1, since=5, user=6)
+@command(TRANSACTION_COMMANDS, 1)
 class BeginTransaction(Struct, frozen=True):
     """Begin a transaction and fence the previous producer with this transactional id."""
 
@@ -32,7 +32,7 @@ class BeginTransaction(Struct, frozen=True):
     """The user who begins it. Encoded only if set."""
 
 
-@command(TRANSACTION_COMMANDS, 180, since=8, attempt=8)
+@command(TRANSACTION_COMMANDS, 180)
 class BeginAttempt(BeginTransaction, frozen=True):
     """Like BeginTransaction, but refused if a newer request of the same client has overtaken it."""
 
@@ -40,7 +40,7 @@ class BeginAttempt(BeginTransaction, frozen=True):
     """The low ATTEMPT_BITS count the client's requests, retries included. The bits above identify the client."""
 
 
-@command(TRANSACTION_COMMANDS, 2, since=5)
+@command(TRANSACTION_COMMANDS, 2)
 class JoinTransaction(Struct, frozen=True):
     """Add Raft groups as participants, so that they receive the transaction's outcome."""
 
@@ -51,7 +51,7 @@ class JoinTransaction(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(TRANSACTION_COMMANDS, 3, since=5)
+@command(TRANSACTION_COMMANDS, 3)
 class EndTransaction(Struct, frozen=True):
     """Commit or abort a transaction, unless its outcome is already decided."""
 
@@ -65,7 +65,7 @@ class EndTransaction(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(TRANSACTION_COMMANDS, 4, since=5)
+@command(TRANSACTION_COMMANDS, 4)
 class FinishTransaction(Struct, frozen=True):
     """Record that all participants have applied the transaction's outcome."""
 
@@ -75,7 +75,7 @@ class FinishTransaction(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(TRANSACTION_COMMANDS, 5, since=5)
+@command(TRANSACTION_COMMANDS, 5)
 class StageOffsets(Struct, frozen=True):
     """Stage a stream subscription's offsets, which take effect if the transaction commits."""
 
@@ -92,7 +92,7 @@ class StageOffsets(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(TRANSACTION_COMMANDS, 6, since=5, supersedes=7)
+@command(TRANSACTION_COMMANDS, 6)
 class SettleOffsets(Struct, frozen=True):
     """Apply or discard the staged offsets of a transaction that has ended."""
 
@@ -110,7 +110,7 @@ class SettleOffsets(Struct, frozen=True):
     """
 
 
-@command(TRANSACTION_COMMANDS, 175, since=6)
+@command(TRANSACTION_COMMANDS, 175)
 class InitProducer(Struct, frozen=True):
     """Give a Kafka producer an epoch and fence the previous producer, without beginning a transaction."""
 
@@ -125,7 +125,7 @@ class InitProducer(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(TRANSACTION_COMMANDS, 176, since=6)
+@command(TRANSACTION_COMMANDS, 176)
 class ExtendTransaction(Struct, frozen=True):
     """Add Raft groups to a Kafka producer's transaction, beginning its next one if none is ongoing."""
 
@@ -136,7 +136,7 @@ class ExtendTransaction(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(TRANSACTION_COMMANDS, 177, since=6, next_id=8)
+@command(TRANSACTION_COMMANDS, 177)
 class CompleteTransaction(Struct, frozen=True):
     """Commit or abort a Kafka producer's latest transaction."""
 
@@ -152,7 +152,7 @@ class CompleteTransaction(Struct, frozen=True):
     """
 
 
-@command(TRANSACTION_COMMANDS, 178, since=6)
+@command(TRANSACTION_COMMANDS, 178)
 class OpenOffsets(Struct, frozen=True):
     """Open a Kafka producer's transaction on a group coordinator, so that it can stage offsets there."""
 
@@ -163,7 +163,7 @@ class OpenOffsets(Struct, frozen=True):
     log_time_ms: int
 
 
-@command(TRANSACTION_COMMANDS, 179, since=6)
+@command(TRANSACTION_COMMANDS, 179)
 class StageGroupOffsets(Struct, frozen=True):
     """Stage a Kafka group's offsets in the open transaction of a producer's epoch."""
 

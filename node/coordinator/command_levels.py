@@ -14,7 +14,6 @@ from msgspec.structs import astuple
 from cluster.consumer_groups.commands import GROUP_COMMAND, GROUP_COMMANDS, CommitAsMember
 from cluster.consumer_groups.kafka import classic_commands as classic
 from cluster.consumer_groups.kafka.consumer_protocol import HEARTBEAT_COMMAND, Heartbeat
-from cluster.model.features import FIRST_FEATURE, LEVEL_6, LEVEL_7, LEVEL_9
 from cluster.model.level_rules import (
     PLAIN,
     UNDECLARED,
@@ -24,12 +23,9 @@ from cluster.model.level_rules import (
     Record,
     Row,
     Rule,
-    When,
-    if_set,
     level_of,
     struct_kind,
 )
-from cluster.model.names import NAME_LEVEL
 from cluster.transactions.commands import (
     TRANSACTION_COMMAND,
     TRANSACTION_COMMANDS,
@@ -59,32 +55,18 @@ def _offsets_to_list(encoded: bytes) -> list[Any]:
     return [encoded[0], *astuple(offsets.decode_command(encoded))]
 
 
-def _has_pending_start(positions: tuple[tuple[int, int], ...]) -> bool:
-    return any(offset < 0 for _, offset in positions)
-
-
-POSITIONS_LEVEL = When("with a pending start", _has_pending_start, LEVEL_7)
-_COMMIT = struct_kind(
-    offsets.CommitOffsets,
-    FIRST_FEATURE,
-    subscription=NAME_LEVEL,
-    positions=POSITIONS_LEVEL,
-    seek_epoch=PLAIN,
-    is_seek=PLAIN,
-    annotations=if_set(LEVEL_6),
-)
+_COMMIT = struct_kind(offsets.CommitOffsets, annotations=PLAIN)
 _OFFSET_KINDS = {
     offsets.COMMIT: _COMMIT,
     offsets.SEEK: _COMMIT,
     offsets.FENCED_COMMIT: _COMMIT,
-    offsets.FORGET_TOPIC: struct_kind(offsets.ForgetTopic, FIRST_FEATURE),
-    offsets.FORGET_SUBSCRIPTION: struct_kind(offsets.ForgetSubscription, FIRST_FEATURE, topic_id=PLAIN),
-    offsets.RESOLVE: struct_kind(offsets.ResolveStart, LEVEL_7),
+    offsets.FORGET_TOPIC: struct_kind(offsets.ForgetTopic),
+    offsets.FORGET_SUBSCRIPTION: struct_kind(offsets.ForgetSubscription),
+    offsets.RESOLVE: struct_kind(offsets.ResolveStart),
 }
 _OFFSETS = Family(Kinds(_OFFSET_KINDS), _offsets_to_list)
 _NESTED_COMMIT = Decoded(_offsets_to_list, Kinds({offsets.COMMIT: _COMMIT, offsets.FENCED_COMMIT: _COMMIT}))
 _KAFKA_COMMITS = Record(offsets.CommitOffsets)
-"""A Kafka client's negative offset is a deletion, and not a pending start."""
 
 _GROUPS = Family(GROUP_COMMANDS.levels({CommitAsMember: {"commit": _NESTED_COMMIT}}), GROUP_COMMANDS.read_list)
 _TRANSACTIONS = Family(
@@ -94,19 +76,19 @@ _TRANSACTIONS = Family(
     TRANSACTION_COMMANDS.read_list,
 )
 _CLASSIC_GROUPS = _tagged(
-    (classic.Join, LEVEL_6, {"profile": Record(classic.MemberProfile)}),
-    (classic.Assign, LEVEL_6, {"assignments": Record(classic.Assignment)}),
-    (classic.Leave, LEVEL_6, {}),
-    (classic.TimeOutRebalance, LEVEL_6, {}),
-    (classic.DeleteGroup, LEVEL_6, {"unstages": if_set(LEVEL_9)}),
-    (classic.NoteEmpty, LEVEL_7, {}),
+    (classic.Join, PLAIN, {"profile": Record(classic.MemberProfile)}),
+    (classic.Assign, PLAIN, {"assignments": Record(classic.Assignment)}),
+    (classic.Leave, PLAIN, {}),
+    (classic.TimeOutRebalance, PLAIN, {}),
+    (classic.DeleteGroup, PLAIN, {}),
+    (classic.NoteEmpty, PLAIN, {}),
 )
 _GROUP_OFFSETS = _tagged(
-    (CommitGroupOffsets, LEVEL_6, {"commits": _KAFKA_COMMITS, "supersedes": if_set(LEVEL_7)}),
-    (DeleteGroupOffsets, LEVEL_6, {}),
+    (CommitGroupOffsets, PLAIN, {"commits": _KAFKA_COMMITS}),
+    (DeleteGroupOffsets, PLAIN, {}),
 )
-_HEARTBEAT = Kind("Heartbeat", LEVEL_6, Row({"heartbeat": Record(Heartbeat)}))
-_REWIND = Kind("Rewind", LEVEL_7, Row({"to_ms": PLAIN}))
+_HEARTBEAT = Kind("Heartbeat", PLAIN, Row({"heartbeat": Record(Heartbeat)}))
+_REWIND = Kind("Rewind", PLAIN, Row({"to_ms": PLAIN}))
 _SINGLE_COMMANDS = Family(
     Kinds({HEARTBEAT_COMMAND: _HEARTBEAT, REWIND_COMMAND: _REWIND}), lambda encoded: [encoded[0], encoded[1:]]
 )

@@ -12,8 +12,6 @@
 
 from __future__ import annotations
 
-from cluster.model.level_rules import Rule, starts_with
-
 _ANONYMOUS = "pull."
 _NODE = "node."
 _SQS = "sqs."
@@ -27,15 +25,6 @@ COUNTED_REQUEST = "counted:"
 """Prefix of a receive request id whose lease timeouts all count toward `max_deliveries`, as in SQS. Its records
 are not treated as suspected poison messages.
 """
-OWNER_LEVELS: Rule = [
-    starts_with(_ANONYMOUS, 6),
-    starts_with(_ANONYMOUS + COUNTED_REQUEST, 6),
-    starts_with(_NODE, 6),
-    starts_with(_SQS, 7),
-    starts_with(SHARE_REQUEST, 7),
-    starts_with(BATCHES_REQUEST, 7),
-]
-"""The feature level of each kind of owner. An older replica would treat its leases as those of another kind."""
 NO_DEADLINE_MS = 1 << 40
 """The duration of a lease that ends only with its owner: about 35 years."""
 

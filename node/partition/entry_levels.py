@@ -4,70 +4,38 @@ from __future__ import annotations
 
 import cbor2
 
-from cluster.model.level_rules import (
-    PLAIN,
-    UNDECLARED,
-    Each,
-    Kind,
-    Kinds,
-    Record,
-    Row,
-    When,
-    if_set,
-    level_of,
-    tuple_row,
-)
+from cluster.model.features import LEVEL_11
+from cluster.model.level_rules import PLAIN, UNDECLARED, Each, Kind, Kinds, Record, Row, level_of, tuple_row
 from node.delivery.attributes import RecordAttributes
 from node.records import entries
 from node.records.redis.stream_ids import Stamp, Trim
 from node.state.commands.table import COMMAND_LEVELS
-from plait.wire.headers.delivery import PRIORITY_MAX
 from replication.machine.interface import Proposal
 
-_ATTRIBUTES = tuple_row(
-    RecordAttributes,
-    first=PLAIN,
-    last=PLAIN,
-    deliver_at_ms=PLAIN,
-    expires_at_ms=PLAIN,
-    priority=When(f"above {PRIORITY_MAX}", lambda priority: priority > PRIORITY_MAX, 7),
-    group=PLAIN,
-    dedup=PLAIN,
-    dedup_until_ms=PLAIN,
-    message_id=if_set(6),
-    size_bytes=if_set(7),
-)
-_STAMP = tuple_row(
-    Stamp,
-    runs=PLAIN,
-    request=When("with a predecessor", lambda request: len(request) > 2, 9),
-    skipped=PLAIN,
-    trims=Record(tuple[int, Trim]),
-    tokens=PLAIN,
-    program=11,
-)
+_ATTRIBUTES = tuple_row(RecordAttributes)
+_STAMP = tuple_row(Stamp, trims=Record(tuple[int, Trim]), program=LEVEL_11)
 BATCH_FLAGS = Kinds(
     {
-        entries.HAS_ATTRIBUTES: Kind("HAS_ATTRIBUTES", 4, Row({"attributes": Each(_ATTRIBUTES)})),
-        entries.HAS_STAMP: Kind("HAS_STAMP", 6, Row({"stamp": _STAMP})),
-        entries.KEEPS_SENDERS: Kind("KEEPS_SENDERS", 7, Row({})),
-        entries.HAS_PRODUCERS: Kind("HAS_PRODUCERS", 7, Row({})),
-        entries.KEEPS_PRODUCERS: Kind("KEEPS_PRODUCERS", 8, Row({})),
-        entries.DEDUPLICATES_ANYWHERE: Kind("DEDUPLICATES_ANYWHERE", 11, Row({})),
+        entries.HAS_ATTRIBUTES: Kind("HAS_ATTRIBUTES", PLAIN, Row({"attributes": Each(_ATTRIBUTES)})),
+        entries.HAS_STAMP: Kind("HAS_STAMP", PLAIN, Row({"stamp": _STAMP})),
+        entries.KEEPS_SENDERS: Kind("KEEPS_SENDERS", PLAIN, Row({})),
+        entries.HAS_PRODUCERS: Kind("HAS_PRODUCERS", PLAIN, Row({})),
+        entries.KEEPS_PRODUCERS: Kind("KEEPS_PRODUCERS", PLAIN, Row({})),
+        entries.DEDUPLICATES_ANYWHERE: Kind("DEDUPLICATES_ANYWHERE", LEVEL_11, Row({})),
     }
 )
 BATCH_VERSIONS = Kinds(
     {
-        entries.VERSION: Kind("batch VERSION", 0, Row({})),
-        entries.VERSION_ATTRIBUTES: Kind("batch VERSION_ATTRIBUTES", 4, Row({})),
-        entries.VERSION_PRODUCERS: Kind("batch VERSION_PRODUCERS", 7, Row({})),
+        entries.VERSION: Kind("batch VERSION", PLAIN, Row({})),
+        entries.VERSION_ATTRIBUTES: Kind("batch VERSION_ATTRIBUTES", PLAIN, Row({})),
+        entries.VERSION_PRODUCERS: Kind("batch VERSION_PRODUCERS", PLAIN, Row({})),
     }
 )
 _COMMAND_ENTRY = Row({"log_time_ms": PLAIN, "commands": Each(COMMAND_LEVELS)})
 COMMAND_VERSIONS = Kinds(
     {
-        entries.VERSION: Kind("commands VERSION", 0, _COMMAND_ENTRY),
-        entries.VERSION_DISCARDS: Kind("commands VERSION_DISCARDS", 6, _COMMAND_ENTRY),
+        entries.VERSION: Kind("commands VERSION", PLAIN, _COMMAND_ENTRY),
+        entries.VERSION_DISCARDS: Kind("commands VERSION_DISCARDS", PLAIN, _COMMAND_ENTRY),
     }
 )
 _FLAG_BITS = [1 << position for position in range(8)]

@@ -24,7 +24,7 @@ class StoredGroup(Struct, frozen=True):
     expires: bool
 
 
-@rpc(250, since=6, read_only=True)
+@rpc(250, read_only=True)
 class ListOffsetsRpc(CoordinatorRead[list[StoredGroup]]):
     """List one page of the groups whose names sort after `after`."""
 

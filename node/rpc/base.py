@@ -17,9 +17,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.model.features import FIRST_FEATURE
-from cluster.model.level_rules import Keys, level_of
-from cluster.model.names import NAME_LEVEL
-from node.coordinator.command_levels import POSITIONS_LEVEL
 from node.coordinator.group_coordinator import Coordinator
 from node.locality.traffic import Traffic
 from node.partition.actor import Partition
@@ -150,9 +147,10 @@ def rpc(
 ) -> Callable[[RpcClass], RpcClass]:
     """Register an RPC class under the wire number `kind`. Never reuse a number.
 
-    The request is refused below the feature level `since`. After a lost response, an `idempotent` request is
-    retried, and a `read_only` one leaves no unknown outcome. `traffic` marks the requests that publish, read or
-    ack. They are counted to move leaders near their clients (node/locality/). `wait_ms` is added to the timeout.
+    A request that the last release lacks needs `since`, the feature level below which it is refused. After a lost
+    response, an `idempotent` request is retried, and a `read_only` one leaves no unknown outcome. `traffic` marks
+    the requests that publish, read or ack. They are counted to move leaders near their clients (node/locality/).
+    `wait_ms` is added to the timeout.
     """
 
     def register(declared: RpcClass) -> RpcClass:
@@ -207,21 +205,8 @@ class PartitionRead(PartitionRpc[T]):
         raise NotImplementedError
 
 
-_LOGGED_FIELDS = {
-    "group": NAME_LEVEL,
-    "subscription": NAME_LEVEL,
-    "name": NAME_LEVEL,
-    "positions": POSITIONS_LEVEL,
-}
-"""The rules of the fields of coordinators' RPCs that an older leader would log without a check."""
-
-
 class CoordinatorRpc(Rpc[T]):
     """An RPC that a coordinator handles."""
-
-    def level(self) -> int:
-        fields = {name: getattr(self, name) for name in _LOGGED_FIELDS if hasattr(self, name)}
-        return max(self.SINCE, level_of(Keys(_LOGGED_FIELDS), fields))
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         coordinator = replicas.coordinator(group)

@@ -1,8 +1,7 @@
 """RPCs to the leader of a partition that `plait mirror` copies from or to another broker.
 
 A mirror claims the partition under an *epoch*, which fences earlier mirrors. It then copies pages of records, and
-finishes. Each RPC calls the method of `partition.mirror` that documents it. `since` is the cluster feature level
-that an RPC needs.
+finishes. Each RPC calls the method of `partition.mirror` that documents it.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from node.rpc.partition_transfer import TransferRpc
 from plait.wire.mirror.operations import MirrorPage, PartitionStatus, PlanStep
 
 
-@rpc(410, since=9, read_only=True)
+@rpc(410, read_only=True)
 class DescribeMirrorRpc(TransferRpc[PartitionStatus]):
     def run(self, partition: Partition) -> Awaitable[PartitionStatus]:
         return partition.mirror.describe()
 
 
-@rpc(411, since=9)
+@rpc(411)
 class ClaimMirrorRpc(TransferRpc[PartitionStatus]):
     epoch: int
     locks: bool
@@ -31,7 +30,7 @@ class ClaimMirrorRpc(TransferRpc[PartitionStatus]):
         return partition.mirror.claim(self.epoch, self.locks)
 
 
-@rpc(412, since=9)
+@rpc(412)
 class FinishMirrorRpc(TransferRpc[None]):
     epoch: int
 
@@ -39,7 +38,7 @@ class FinishMirrorRpc(TransferRpc[None]):
         return partition.mirror.finish(self.epoch)
 
 
-@rpc(413, since=9)
+@rpc(413)
 class CopyPageRpc(TransferRpc[None]):
     page: MirrorPage
 
@@ -47,7 +46,7 @@ class CopyPageRpc(TransferRpc[None]):
         return partition.mirror.copy(self.page)
 
 
-@rpc(414, since=9)
+@rpc(414)
 class PlanReturnRpc(TransferRpc[None]):
     """Store the next step of a mirror that copies this partition back to the other broker."""
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Any, Self
 
 from cluster.catalogue.subscriptions import Subscription, subscription_from
-from cluster.model.features import LEVEL_7, LEVEL_11
+from cluster.model.features import LEVEL_11
 from node.delivery.record_state import CRASHED, Loss
 from node.delivery.subscription import Settled
 from node.partition.actor import Partition
@@ -82,9 +82,6 @@ class FindOffsetRpc(MailboxRpc[Located]):
     If a partition has no leader when a subscription asks to start at some offset or time, that position is kept
     as a negative number (plait/wire/native/pending.py). This request then resolves it to a real offset.
     """
-
-    def level(self) -> int:
-        return self.SINCE if isinstance(self.at, str) or self.at >= 0 else LEVEL_7
 
     def message(self, promise: Promise[Located]) -> object:
         if isinstance(self.at, str) or self.at >= 0:
@@ -234,7 +231,7 @@ class RedriveStatusRpc(PartitionRead[dict[str, Any]]):
         return partition.movers.redrive_status()
 
 
-@rpc(395, HEADER, since=9, read_only=True)
+@rpc(395, HEADER, read_only=True)
 class WasRestoredRpc(PartitionRead[bool]):
     """Return whether a partition came from a backup or an archive."""
 
@@ -296,7 +293,7 @@ class SeekSharedRpc(PartitionRpc[int]):
         seek.then(promise.complete_from)
 
 
-@rpc(400, HEADER, since=9, read_only=True)
+@rpc(400, HEADER, read_only=True)
 class ServeReadersRpc(PartitionRpc[bool]):
     """Tell the leader that clients read from the follower on `node`. Return whether it may keep serving them."""
 

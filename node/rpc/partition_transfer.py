@@ -3,7 +3,7 @@
 Restores use them. An export is a series of *pages*, with the partition's record batches and then its
 snapshot. node/partition/backup/importer.py explains the steps of an import.
 
-`@rpc` takes the request's number on the wire, its encoding, and in `since` the feature level that it needs.
+`@rpc` takes the request's number on the wire and its encoding.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class TransferRpc(PartitionRpc[T]):
                 promise.reject(partition.refusal())
 
 
-@rpc(261, HEADER, since=6, wait_ms=SNAPSHOT_WAIT_MS)
+@rpc(261, HEADER, wait_ms=SNAPSHOT_WAIT_MS)
 class ImportPageRpc(TransferRpc[bool]):
     page: Buffer
     catalogue_version: int
@@ -68,7 +68,7 @@ class ImportPageRpc(TransferRpc[bool]):
         return cls(bytes(payload), catalogue_version)
 
 
-@rpc(262, since=8)
+@rpc(262)
 class PrepareImportRpc(TransferRpc[int]):
     request: PrepareImport
     catalogue_version: int
@@ -77,13 +77,13 @@ class PrepareImportRpc(TransferRpc[int]):
         return partition.importer.prepare(self.request, self.catalogue_version)
 
 
-@rpc(268, since=9, read_only=True)
+@rpc(268, read_only=True)
 class DescribeImportRpc(TransferRpc[ImportStatus]):
     def run(self, partition: Partition) -> Awaitable[ImportStatus]:
         return partition.importer.describe()
 
 
-@rpc(269, since=9, wait_ms=SNAPSHOT_WAIT_MS)
+@rpc(269, wait_ms=SNAPSHOT_WAIT_MS)
 class TrimImportRpc(TransferRpc[None]):
     request: TrimImport
 

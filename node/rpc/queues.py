@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from cluster.model.features import LEVEL_10
 from cluster.model.topic_settings import settings_from
 from node.delivery.record_state import DELAYED
 from node.partition.actor import Partition
@@ -35,7 +34,7 @@ class QueueCounts(NamedTuple):
     """Records that wait to move to the dead-letter queue. They are not part of `ready`."""
 
 
-@rpc(120, HEADER, since=6, read_only=True)
+@rpc(120, HEADER, read_only=True)
 class QueueCountsRpc(PartitionRead[QueueCounts]):
     """Return a partition's current counts."""
 
@@ -54,7 +53,7 @@ class QueueCountsRpc(PartitionRead[QueueCounts]):
         return QueueCounts(ready, consumers, partition.lifecycle.is_ending, leased, delayed, state.outbox.records)
 
 
-@rpc(401, HEADER, since=9, read_only=True)
+@rpc(401, HEADER, read_only=True)
 class WitnessedCountsRpc(QueueCountsRpc):
     """Like QueueCountsRpc, but sent by a follower, which adds its replica id and Raft term.
 
@@ -82,7 +81,7 @@ class PendingDeadLetters(NamedTuple):
     """Whether the leader has yet to propose evictions, which will be later than `now_ms`."""
 
 
-@rpc(423, HEADER, since=LEVEL_10, read_only=True)
+@rpc(423, HEADER, read_only=True)
 class PendingDeadLettersRpc(PartitionRpc[PendingDeadLetters]):
     """Describe a queue's dead letters that the Raft group `target` may have yet to store.
 
@@ -107,7 +106,7 @@ class PendingDeadLettersRpc(PartitionRpc[PendingDeadLetters]):
         promise.resolve(PendingDeadLetters(now_ms, oldest_ms, is_over_limit))
 
 
-@rpc(380, HEADER, since=8, read_only=True)
+@rpc(380, HEADER, read_only=True)
 class ForecastRpc(PartitionRpc[dict[str, int]]):
     """Return how many messages a partition holds, and how many of them `settings` would remove."""
 
@@ -127,7 +126,7 @@ Originals = dict[str, tuple[int, str]]
 """Maps a deduplication id to the (offset, message id) of the first record that had it."""
 
 
-@rpc(195, HEADER, since=6, read_only=True)
+@rpc(195, HEADER, read_only=True)
 class FindOriginalsRpc(PartitionRead[Originals]):
     """Find the records that hold deduplication ids. Forgotten ids are left out."""
 

@@ -3,16 +3,15 @@
 A lease can be settled or extended through any node. A settle command reports the records whose lease had already
 ended as *lost*. A subscription's *history* remembers how recent leases ended.
 
-`@rpc` takes the request's number on the wire, its encoding, and in `since` the feature level that it needs.
+`@rpc` takes the request's number on the wire and its encoding.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from cluster.model.level_rules import level_of
 from node.delivery.history import ACKED, DISCARDED, DROPPED, REQUEUED
-from node.delivery.lease_owners import OWNER_LEVELS, SHARE_REQUEST
+from node.delivery.lease_owners import SHARE_REQUEST
 from node.delivery.record_state import REJECTED
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import LeasedRun
@@ -45,7 +44,7 @@ Events are integers. The event for "discarded because it was rejected" is the su
 """
 
 
-@rpc(110, HEADER, since=6, traffic=True)
+@rpc(110, HEADER, traffic=True)
 class ReceiveRpc(MailboxRpc[ReceiveResult]):
     """Lease up to `max_records` to `owner`, which names this request. A retry gets the same records."""
 
@@ -57,9 +56,6 @@ class ReceiveRpc(MailboxRpc[ReceiveResult]):
     lease_ms: int
     whole_groups: bool
     max_wait_ms: int
-
-    def level(self) -> int:
-        return max(self.SINCE, level_of(OWNER_LEVELS, self.owner))
 
     def message(self, promise: Promise[ReceiveResult]) -> object:
         return Receive(
@@ -109,15 +105,12 @@ class ReceiveRpc(MailboxRpc[ReceiveResult]):
         return ReceiveResult(runs, available, ready, [LeaseTimes(*row) for row in times])
 
 
-@rpc(111, HEADER_NO_RESULT, since=6)
+@rpc(111, HEADER_NO_RESULT)
 class CancelReceiveRpc(MailboxRpc[None]):
     """End a receive request whose caller has left; see `CancelReceive`."""
 
     owner: str
     attempt: int
-
-    def level(self) -> int:
-        return max(self.SINCE, level_of(OWNER_LEVELS, self.owner))
 
     def message(self, promise: Promise[None]) -> object:
         return CancelReceive(self.owner, self.attempt, promise)
@@ -127,7 +120,7 @@ class CancelReceiveRpc(MailboxRpc[None]):
         return True
 
 
-@rpc(112, HEADER, since=6, traffic=True)
+@rpc(112, HEADER, traffic=True)
 class SettleReceivedRpc(SettleLeasesRpc):
     """Like `SettleLeasesRpc`, but safe to retry. These records are not reported as lost:
 

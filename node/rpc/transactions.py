@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from cluster.model.features import LEVEL_6, LEVEL_8, LEVEL_9, LEVEL_10
 from cluster.transactions.commands import (
     BeginAttempt,
     ExtendTransaction,
@@ -57,7 +56,7 @@ class BeginTransactionRpc(CoordinatorRpc[ProducerEpoch]):
         return coordinator.transactions.begin(self.name, self.producer_id, self.timeout_ms, self.user)
 
 
-@rpc(177, since=LEVEL_8, idempotent=False)
+@rpc(177, idempotent=False)
 class BeginAttemptRpc(CoordinatorRpc[ProducerEpoch]):
     """Like BeginTransactionRpc, but refused if a newer request of the same client has overtaken it."""
 
@@ -80,7 +79,7 @@ class Begun(NamedTuple):
     """As from AddParticipantsRpc, or None if the participants were not added."""
 
 
-@rpc(428, since=LEVEL_10, idempotent=False)
+@rpc(428, idempotent=False)
 class BeginWithParticipantsRpc(CoordinatorRpc[Begun]):
     """Sent only by 0.5.0, during a rolling upgrade. Begins a transaction, and declines the guessed participants.
 
@@ -164,7 +163,7 @@ class StageOffsetsRpc(CoordinatorRpc[None]):
         return coordinator.replica.submit(encode_transaction_command(command))
 
 
-@rpc(175, HEADER_NO_RESULT, since=LEVEL_6)
+@rpc(175, HEADER_NO_RESULT)
 class OpenOffsetsRpc(CoordinatorRpc[None]):
     """Open a Kafka producer's transaction on a group coordinator."""
 
@@ -177,7 +176,7 @@ class OpenOffsetsRpc(CoordinatorRpc[None]):
         return coordinator.replica.submit(encode_transaction_command(command))
 
 
-@rpc(176, since=LEVEL_8)
+@rpc(176)
 class ExtendTransactionRpc(CoordinatorRpc[tuple[int, int]]):
     """Add Raft groups to a transaction in Kafka's protocol 2, and return its serial and deadline."""
 
@@ -210,7 +209,7 @@ class Joined(NamedTuple):
     """The coordinators that were added without a request. In protocol 2, NoteRegistrationRpc tells them."""
 
 
-@rpc(426, since=LEVEL_10)
+@rpc(426)
 class JoinWithUsualGroupsRpc(CoordinatorRpc[Joined]):
     """Like ExtendTransactionRpc, but a new transaction also gets the producer's `UsualGroups`."""
 
@@ -249,7 +248,7 @@ def join_with_usual_groups(
     return extend([*groups, *usual]).map(on_extended)
 
 
-@rpc(427, since=LEVEL_10, read_only=True)
+@rpc(427, read_only=True)
 class NoteRegistrationRpc(CoordinatorRpc[None]):
     """Tell a group coordinator that it is a participant in a transaction."""
 
@@ -262,7 +261,7 @@ class NoteRegistrationRpc(CoordinatorRpc[None]):
         return resolved(None)
 
 
-@rpc(178, since=LEVEL_9, read_only=True)
+@rpc(178, read_only=True)
 class VerifyParticipantRpc(CoordinatorRpc[tuple[int, int] | None]):
     """Return the serial and deadline of a transaction in Kafka's protocol 1, if the producer has added `group`."""
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from node.delivery.subscription import SharedSubscription
 
 GAPS_MAX = 250_000
-"""Maximum gaps per partition below LEVEL_7, whose snapshots take 16 bytes for each."""
+"""Replay only: the most gaps in a log from below level 7, whose snapshots take 16 bytes for each."""
 FLAT_EDGES_MAX = 4_096
 """Maximum edges that `kept` copies into a flat array, which is faster to query than shared pages."""
 PASSES_MAX = 32

@@ -113,7 +113,7 @@ class Outbox:
         self.epoch = 0  # the producer epoch; raised to restart the sequence numbers, as in `drop_before`
         self.moved = 0  # records moved in this epoch, which gives the head's sequence number
         self.target = NO_TARGET
-        self.pinned = ""  # the queue that the leader sends to; recorded only from feature level 8 on
+        self.pinned = ""  # the queue that the leader sends to
         self.former: FormerTarget | None = None  # gets the head until it stores or refuses it
         self.records = 0  # total records in `_waiting` and `routed`
         self.routed = RoutedDeadLetters()
@@ -311,7 +311,7 @@ class Outbox:
         return cancelled
 
     def snapshot(self) -> list[Any]:
-        """Encode the outbox. Unused trailing fields are omitted, also in entries, so older nodes can read it."""
+        """Encode the outbox. Unused trailing fields are omitted, also in entries."""
         waiting = [list(entry if entry.error else entry[:-1]) for entry in self._waiting]  # `error` is last
         routed = self.routed.snapshot()
         if self.pinned or self.former:

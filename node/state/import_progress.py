@@ -82,7 +82,7 @@ class ImportProgress:
         return [self.export_id] if self.export_id else []
 
     def origin_snapshot(self) -> list[Any]:
-        """Encode the snapshot section that feature level 9 added: the origin, and `dropped` in a compact form."""
+        """Encode the snapshot section that has the origin, and `dropped` in a compact form."""
         if self.origin is None:
             return []
         return [list(astuple(self.origin)), self.end, self.dropped.snapshot()]

@@ -71,7 +71,7 @@ from replication.machine.snapshot_encoding import encode_in_steps
 
 SNAPSHOT_VERSION = 4
 """Version 2 added forward ids, 3 deduplication ids, and 4 a map of named parts. Missing fields are read as empty.
-Version 4 is written only if a named part is non-empty, so that older nodes can read other snapshots.
+Version 4 is written only if a named part is non-empty.
 """
 
 
@@ -558,6 +558,6 @@ def _snapshot(fields: list[Any], parts: dict[str, Any]) -> Steps[list[Any]]:
     fields = yield from gather_steps(fields)
     values = yield from gather_steps(parts.values())
     parts = {name: part for name, part in zip(parts, values, strict=True) if part}
-    if not parts:  # write the previous version, which older nodes can read
+    if not parts:  # write the previous version
         return [SNAPSHOT_VERSION - 1, *fields]
     return [SNAPSHOT_VERSION, *fields, parts]

@@ -74,12 +74,12 @@ class RedriveSpec(NamedTuple):
     target_group: int = 0
     """For a move task, a Raft group of `target`. Once it is deleted, the remaining messages stay."""
     keeps_schedule: bool = False
-    """Whether messages other than dead letters keep their delay, TTL and partition. Needs LEVEL_9."""
+    """Whether messages other than dead letters keep their delay, TTL and partition."""
     target_has_delay: bool = False
     """Whether the target had a default delay when the redrive began. Messages that keep their schedule skip it."""
 
     def to_list(self) -> list[Any]:
-        """Return the fields for a command or snapshot, without unused optional ones, as older nodes expect."""
+        """Return the fields for a command or snapshot, without unused optional ones."""
         if self.keeps_schedule:
             return list(self)
         if self.id_header:
@@ -261,7 +261,7 @@ class Redrive(Struct):
         """Encode the state for a snapshot. The list is empty if no redrive has run."""
         if not self.number:
             return []
-        # Unused trailing fields are omitted, so that older nodes can read the snapshot.
+        # Unused trailing fields are omitted.
         optional: list[Any] = [True] if self.passed_on else []  # the first optional field is `passed_on`
         has_move_tasks = bool(self.spec.id_header or self.earlier_tasks)
         if has_move_tasks:

@@ -60,7 +60,7 @@ LIMITS = Limits(open=10_000, ranges=10_000_000, aborted_ranges=10_000_000, fence
 LEVEL_6_LIMITS = Limits(
     open=1_000, ranges=2_000, aborted_ranges=1_000_000, fences=200_000, held_records=1_000_000, held_ranges=5_000
 )
-"""For a transaction that began before LEVEL_7."""
+"""Replay only: the limits of a transaction that began in a log from below feature level 7."""
 UNLIMITED_BUDGET = 1 << 30
 """A budget large enough to end any transaction in one step."""
 RETRY_MS = 100
@@ -121,7 +121,7 @@ class OpenTransaction(Struct):
                 self.delayed.popleft()
 
     def snapshot(self, producer_id: int) -> Steps[list[Any]]:
-        """Capture the transaction as a row, and encode it in steps. Nodes before level 7 read only plain lists."""
+        """Capture the transaction as a row, and encode it in steps. One from below level 7 has plain lists."""
         encode_ranges: Callable[[PackedRanges], Any] = PackedRanges.snapshot if self.has_level_7 else list
         encode_rows: Callable[[list[Any]], Any] = pack_rows if self.has_level_7 else list
         return gather_steps(

@@ -81,7 +81,6 @@ def partition_command(sample: bytes) -> dict:
     return {
         "bytes": sample,
         "arguments": list(signature(declared.handler).parameters)[3:],
-        "since": declared.since,
     }
 
 

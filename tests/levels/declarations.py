@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cluster.catalogue.command_features import CATALOGUE_LEVELS
+from cluster.model.features import FLOOR
 from cluster.model.level_rules import Decoded, Each, FieldsOf, Keys, Kind, Kinds, OneOf, Record, Row, Rule, When
 from node.coordinator.command_levels import FAMILIES
 from node.partition.entry_levels import BATCH_FLAGS, BATCH_VERSIONS, COMMAND_VERSIONS
@@ -32,7 +33,12 @@ class Declared(NamedTuple):
     The last part may be a value, as "=refuse", or a description of values, as "?above 1024".
     """
     level: int
-    """The level that a command with this part needs at least."""
+    """The level that a command with this part needs at least; see `distinguished_level`."""
+
+
+def distinguished_level(log: str, level: int) -> int:
+    """Only the catalogue tells the levels up to FLOOR apart, because its replay depends on them."""
+    return level if log == "catalogue" else max(level, FLOOR)
 
 
 def declarations() -> list[Declared]:
@@ -53,7 +59,9 @@ def declarations() -> list[Declared]:
             for path, level in _parts(kind.row, (), kind.since):
                 key = log, kind.name, path
                 levels[key] = max(level, levels.get(key, level))
-    return sorted(Declared(*key, level) for key, level in levels.items())
+    return sorted(
+        Declared(log, name, path, distinguished_level(log, level)) for (log, name, path), level in levels.items()
+    )
 
 
 def _kinds(*tables: Kinds) -> list[Kind]:

@@ -9,7 +9,7 @@ import json
 from pathlib import Path
 
 from cluster.model.features import FEATURES
-from tests.levels.declarations import Declared, declarations
+from tests.levels.declarations import Declared, declarations, distinguished_level
 
 PINNED = Path(__file__).with_name("released.jsonl")
 """One line for each command and level: [log, command, level, the paths that need the level]."""
@@ -19,6 +19,7 @@ def read_pinned() -> set[Declared]:
     pinned = set()
     for line in PINNED.read_text().splitlines():
         log, command, level, paths = json.loads(line)
+        level = distinguished_level(log, level)
         pinned |= {Declared(log, command, tuple(path.split("/")) if path else (), level) for path in paths}
     return pinned
 

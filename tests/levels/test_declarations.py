@@ -6,27 +6,32 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from msgspec import Struct
 
 from cluster.model.command_table import CommandTable, command
 from cluster.model.features import FEATURES
-from cluster.model.level_rules import UNDECLARED, Each, Keys, OneOf, Row, for_all, level_of
+from cluster.model.level_rules import UNDECLARED, Each, Keys, OneOf, Row, level_of
 from node.coordinator.command_levels import coordinator_level
 from node.state.commands import declaration
 from node.state.commands.table import command_level
-from tests.levels.declarations import declarations
+from tests.levels.declarations import Declared, declarations
 from tests.levels.released import read_pinned
 
 ROOT = Path(__file__).parents[2]
 
 
+def of_released_levels() -> set[Declared]:
+    released_level = max(each.level for each in read_pinned())
+    return {each for each in declarations() if each.level <= released_level}
+
+
 def test_a_released_level_has_exactly_what_its_release_had():
     pinned = read_pinned()
-    released_level = max(each.level for each in pinned)
-    declared = {each for each in declarations() if each.level <= released_level}
-    assert not declared - pinned, f"these are new or renamed; new ones need a level above {released_level}"
+    declared = of_released_levels()
+    assert not declared - pinned, "these are new or renamed; new ones must declare a level that no release has"
     assert not pinned - declared, "these were released, so logs may hold them"
 
 
@@ -40,33 +45,30 @@ def test_only_gated_code_proposes_to_a_raft_group():
     assert proposers == {"command_replica.py", "proposal_queue.py"}
 
 
-def test_an_optional_or_open_field_without_a_level_is_an_error():
-    class Optional(Struct):
-        name: str
-        weight: int = 0
-
+def test_an_open_field_without_a_rule_is_an_error():
     class Open(Struct):
         options: Mapping[str, Any]
 
-    for kind, field in (Optional, "weight"), (Open, "options"):
-        table = CommandTable()
-        command(table, 1, since=9)(kind)
-        with pytest.raises(TypeError, match=f"field {field} of {kind.__name__} declares no feature level"):
-            table.levels({})
+    table = CommandTable()
+    command(table, 1, since=FEATURES)(Open)
+    with pytest.raises(TypeError, match="field options of Open declares no feature level"):
+        table.levels({})
 
 
-def test_a_later_argument_without_a_level_is_an_error(monkeypatch):
+def test_a_new_command_or_argument_without_a_level_is_reported(monkeypatch):
+    def ack(state: Any, _: int, log_time_ms: int, subscription: str, force: bool = False) -> None: ...
+
+    def reset(state: Any, _: int, log_time_ms: int) -> None: ...
+
+    def declared_reset(state: Any, _: int, log_time_ms: int, to: int = 0) -> None: ...
+
     monkeypatch.setattr(declaration, "DECLARATIONS", {})
-
-    def handler(state: Any, _: int, log_time_ms: int, offset: int, force: bool = False) -> None: ...
-
-    with pytest.raises(TypeError, match="field force of handler declares no feature level"):
-        declaration.command(9_999, since=9)(handler)
-
-
-def test_a_name_without_a_level_is_an_error():
-    with pytest.raises(TypeError, match="random"):
-        for_all(["direct", "random"], {"direct": 3})
+    with patch.dict(declaration.KINDS):
+        declaration.command(9_997)(ack)
+        declaration.command(9_998)(reset)
+        declaration.command(9_999, since=FEATURES + 1)(declared_reset)
+        unknown = of_released_levels() - read_pinned()
+    assert {(each.command, *each.path) for each in unknown} == {("ack", "force"), ("reset",)}
 
 
 def test_an_unknown_command_or_argument_needs_a_level_that_no_cluster_has():

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from cluster.catalogue.command_features import feature_to_propose
 from cluster.consumer_groups.commands import CommitAsMember, encode_group_command
-from cluster.consumer_groups.kafka.classic_commands import DeleteGroup, NoteEmpty, encode_classic_command
+from cluster.consumer_groups.kafka.classic_commands import DeleteGroup, encode_classic_command
 from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, encode_heartbeat
 from cluster.model.account_commands import ChangePassword, CreateAccount
+from cluster.model.features import FLOOR, LEVEL_11
 from cluster.model.level_rules import UNDECLARED
-from cluster.transactions.commands import CompleteTransaction, SettleOffsets, encode_transaction_command
+from cluster.transactions.commands import CompleteTransaction, encode_transaction_command
 from node.coordinator.command_levels import coordinator_level
 from node.coordinator.kafka.group_offsets import (
     CommitGroupOffsets,
@@ -21,7 +24,7 @@ from node.coordinator.kafka.group_offsets import (
 from node.coordinator.offsets import CommitOffsets, encode_command
 from node.delivery import lease_owners
 from node.delivery.attributes import RecordAttributes
-from node.delivery.record_state import Blame, DeliveryRules, Loss
+from node.delivery.record_state import DeliveryRules
 from node.partition.entry_levels import entry_level
 from node.partition.mailbox import Submit
 from node.raft_groups.log_gate import LogGate
@@ -29,12 +32,10 @@ from node.records import entries
 from node.records.redis.stream_ids import Stamp
 from node.redis_strings import operations
 from node.redis_strings.command_levels import string_level
-from node.rpc.consumer_groups import CommitOffsetsRpc
-from node.rpc.receive import CancelReceiveRpc
-from node.state.commands import lease_expiry, leases, queues, usage
+from node.rpc.partition import CommandRpc
+from node.state.commands import leases, placement, queues, usage
 from node.state.commands.redis import stream_groups
 from node.state.commands.table import command_level
-from node.state.subscriptions import QUEUE_SUBSCRIPTION
 from plait.wire.errors import Unavailable
 from plait.wire.headers.delivery import Delivery
 from plait.wire.passwords import IMPORTED
@@ -46,55 +47,39 @@ def batch_entry(*attributes: RecordAttributes, **options) -> Proposal:
     return Proposal(entries.KIND_BATCH, 0, 1, entries.encode_batch(1, (0, 0), [b"batch"], attributes, **options))
 
 
-def test_a_partition_command_needs_the_level_of_its_arguments():
-    assert command_level(leases.lease("", "c", 1, [])) == 0
-    assert command_level(leases.lease("", "c", 1, [], False, False)) == 7, "even with their defaults"
-    assert command_level(queues.configure("", DeliveryRules(3).encoded())) == 0
-    assert command_level(queues.configure("", DeliveryRules(fair_by="key").encoded())) == 9
-    assert command_level(lease_expiry.due_step(10)) == 5
-    assert command_level(lease_expiry.due_step(list(Loss(Blame.KEEP)), 10)) == 6
-    assert command_level(lease_expiry.due_step(list(Loss(Blame.CANCELLED)), 10)) == 7
+def test_a_partition_command_needs_the_level_that_it_declares():
+    assert command_level(leases.lease("", "c", 1, [], False, False)) <= FLOOR
+    assert command_level(queues.configure("", DeliveryRules(fair_by="key").encoded())) <= FLOOR
+    assert command_level(placement.release_resize_hold(2)) == LEVEL_11
+    assert CommandRpc(placement.release_resize_hold(2)).level() == LEVEL_11
 
 
-def test_a_batch_needs_the_level_of_its_flags_and_attributes():
-    assert entry_level(batch_entry()) == 0
-    assert entry_level(batch_entry(RecordAttributes(0, 0, priority=9))) == 4
-    assert entry_level(batch_entry(RecordAttributes(0, 0, message_id="m"), RecordAttributes(1, 1))) == 6
-    assert entry_level(batch_entry(RecordAttributes(0, 0), RecordAttributes(1, 1, priority=10))) == 7
-    assert entry_level(batch_entry(flags=entries.KEEPS_PRODUCERS)) == 8
-    assert LogGate(lambda: 9, entry_level).refusal(batch_entry(flags=0x80)), "an undeclared flag"
+def test_a_batch_needs_the_level_of_its_flags():
+    assert entry_level(batch_entry(RecordAttributes(0, 0, priority=10), flags=entries.KEEPS_PRODUCERS)) <= FLOOR
+    assert entry_level(batch_entry(flags=entries.DEDUPLICATES_ANYWHERE)) == LEVEL_11
+    assert LogGate(lambda: FLOOR, entry_level).refusal(batch_entry(flags=0x80)), "an undeclared flag"
 
 
-def test_a_stamp_with_a_predecessor_needs_level_9():
-    assert entry_level(batch_entry(stamp=Stamp([(1, 1)], request=(1, 2)).encode())) == 6
-    assert entry_level(batch_entry(stamp=Stamp([(1, 1)], request=(1, 2, 1)).encode())) == 9
+def test_a_stamp_with_a_program_needs_level_11():
+    assert entry_level(batch_entry(stamp=Stamp([(1, 1)], request=(1, 2, 1)).encode())) <= FLOOR
+    assert entry_level(batch_entry(stamp=Stamp([(1, 1)], program=b"x").encode())) == LEVEL_11
 
 
-@pytest.mark.parametrize(
-    ("owner", "level"), [("1.1.1", 0), ("pull.a", 6), ("node.1.1.a", 6), ("sqs.a", 7), ("share.a", 7)]
-)
-def test_a_lease_needs_the_level_of_its_owner(owner, level):
-    for command in leases.lease("", owner, 1, []), lease_expiry.consumer_gone(owner):
-        assert command_level(command) == level
-    for command in leases.make_durable("", owner, 1, [], 1, 1), lease_expiry.consumer_gone_step(owner, 10):
-        assert command_level(command) == max(level, 5)
-    assert CancelReceiveRpc(owner, 1).level() == max(level, 6)
+def test_every_kind_of_lease_owner_is_known_to_the_last_release():
+    """An older replica would treat a new kind's leases as those of another kind.
 
-
-def test_every_prefix_of_an_owner_declares_a_level():
-    constants = {name: value for name, value in vars(lease_owners).items() if name.isupper()}
-    prefixes = [value for value in constants.values() if isinstance(value, str)]
-    descriptions = [rule.description for rule in lease_owners.OWNER_LEVELS]
-    assert len(prefixes) == len(descriptions)
-    for prefix in prefixes:
-        assert any(description.endswith(prefix) for description in descriptions), prefix
+    So a new prefix needs a `When` rule in each command and RPC that takes an owner, before it is added here.
+    """
+    constants = [value for name, value in vars(lease_owners).items() if name.isupper()]
+    prefixes = {value for value in constants if isinstance(value, str)}
+    assert prefixes == {"pull.", "node.", "sqs.", "share.", "share.batches.", "counted:"}
 
 
 def test_a_stream_group_operation_needs_the_level_of_its_arguments():
     def level(operation: int, *arguments: object) -> int:
         return command_level(stream_groups.apply([1, 1], operation, b"group", list(arguments)))
 
-    assert level(stream_groups.Operation.ACK, [1]) == 6
+    assert level(stream_groups.Operation.ACK, [1]) <= FLOOR
     assert level(stream_groups.Operation.ACK, [1], "one too many") == UNDECLARED
     assert level(99) == UNDECLARED
 
@@ -106,37 +91,20 @@ def test_an_imported_hash_needs_level_7_in_every_command():
     assert feature_to_propose(CreateAccount("ann", imported, False, 1)) == 7
 
 
-def test_a_request_to_a_coordinator_needs_the_level_of_its_name_and_positions():
-    assert CommitOffsetsRpc("plain", 1, [(0, -2)], 0).level() == 7
-    assert CommitOffsetsRpc("plain", 1, [], 0).level() < CommitOffsetsRpc("any name", 1, [], 0).level() == 6
-
-
-def test_a_coordinator_command_needs_the_level_of_its_fields():
-    commit = encode_command(CommitOffsets("g", 1, ((0, 5),), 1, seek_epoch=3))
-    pending = encode_command(CommitOffsets("g", 1, ((0, -2),), 1))
+def test_the_released_commands_of_coordinators_and_strings_pass():
+    commit = encode_command(CommitOffsets("any name", 1, ((0, -2),), 1, seek_epoch=3))
     kafka_deletion = encode_commits("g", [GroupOffset(1, 0, -1)], 1)
-    levels = {
-        commit: 0,
-        pending: 7,
-        encode_command(CommitOffsets("any name", 1, (), 1)): 6,
-        encode_group_command(CommitAsMember("g", "m", 1, commit)): 2,
-        encode_group_command(CommitAsMember("g", "m", 1, pending)): 7,
-        encode_group_offsets(CommitGroupOffsets("g", "", -1, None, kafka_deletion, 1)): 6,
-        encode_group_offsets(CommitGroupOffsets("g", "", -1, None, kafka_deletion, 1, supersedes=True)): 7,
-        encode_heartbeat(Heartbeat("g", "m", 0)): 6,
-        encode_classic_command(DeleteGroup("g")): 6,
-        encode_classic_command(DeleteGroup("g", unstages=True)): 9,
-        encode_classic_command(NoteEmpty("g", 1)): 7,
-        encode_transaction_command(SettleOffsets(1, 0, True, 9, 1)): 5,
-        encode_transaction_command(SettleOffsets(1, 0, True, 9, 1, supersedes=True)): 7,
-        encode_transaction_command(CompleteTransaction("t", 1, 0, True, 1, next_id=1)): 8,
-    }
-    assert {command: coordinator_level(command) for command in levels} == levels
-
-
-def test_strings_need_level_7():
+    commands = [
+        commit,
+        encode_group_command(CommitAsMember("g", "m", 1, commit)),
+        encode_group_offsets(CommitGroupOffsets("g", "", -1, None, kafka_deletion, 1, supersedes=True)),
+        encode_heartbeat(Heartbeat("g", "m", 0)),
+        encode_classic_command(DeleteGroup("g", unstages=True)),
+        encode_transaction_command(CompleteTransaction("t", 1, 0, True, 1, next_id=1)),
+    ]
+    assert max(map(coordinator_level, commands)) <= FLOOR
     operation = operations.Operation("set", ["k"], [operations.Value(bytes(100))])
-    assert string_level(operations.encode_command(operations.Command(None, [operation]))) == 7
+    assert string_level(operations.encode_command(operations.Command(None, [operation]))) <= FLOOR
 
 
 def queue_at(levels: list[int]) -> Queue:
@@ -150,9 +118,9 @@ def queue_at(levels: list[int]) -> Queue:
 
 
 def test_a_refused_command_spares_the_others_and_passes_once_the_leader_has_caught_up():
-    levels = [8]
+    levels = [FLOOR]
     queue = queue_at(levels)
-    too_new = queues.configure(QUEUE_SUBSCRIPTION, DeliveryRules(fair_by="key").encoded())
+    too_new = placement.hold_for_resize(2, 1_000)
     before, refused, after = (Submit(command) for command in (usage.touch(), too_new, usage.touch()))
     for message in before, refused, after:
         queue.partition.post(message)
@@ -162,19 +130,19 @@ def test_a_refused_command_spares_the_others_and_passes_once_the_leader_has_caug
         refused.promise.result()
     assert caught.value.retriable
     assert [(each.promise.done, each.promise.error) for each in (before, after)] == [(True, None)] * 2
-    assert not queue.shared.rules.fair_by
+    assert not queue.partition.state.resize_hold.partitions
 
-    levels[0] = 9
+    levels[0] = LEVEL_11
     accepted = queue.ask(too_new)
     queue.commit()
     assert (accepted.done, accepted.error) == (True, None)
 
 
 def test_a_refused_batch_gives_its_offsets_back():
-    queue = queue_at([5])  # the publish handler still has the newest level, so it sets a flag of level 7
-    queue.publish(Delivery())
+    queue = queue_at([FLOOR])
+    with patch("node.partition.proposal_queue.entry_level", return_value=LEVEL_11):
+        queue.publish(Delivery())
     assert not queue.group.proposed
-    queue.partition.publishes.features = lambda: 5
     queue.publish(Delivery())
     queue.commit()
     assert (queue.partition.failure, queue.partition.state.next_offset) == (None, 1)

@@ -1,4 +1,7 @@
-"""A declaration has a release's feature level or a lower one exactly if that release knows what is declared."""
+"""A declaration has a release's feature level or a lower one exactly if that release knows what is declared.
+
+Only the catalogue declares levels below FLOOR, so the other logs are compared with the last release alone.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +42,7 @@ TABLES = {
 """Maps a command and a path in it to the release's tables of the names that may follow."""
 NOT_BY_CLASS = ("Rewind", "Heartbeat")
 """These are declared as one value, and not field by field."""
+LAST_RELEASE_ONLY = pytest.mark.parametrize("known", ["c317a611"], indirect=True)
 
 pytestmark = pytest.mark.verify
 
@@ -72,6 +76,7 @@ def test_settings_and_keys_have_the_level_of_the_first_release_with_them(known):
         assert allowed == {name for table in tables for name in known["names"][table]}, place
 
 
+@LAST_RELEASE_ONLY
 def test_partition_commands_have_the_arguments_of_the_release(known):
     level = known["level"]
     allowed = {number: kind for number, kind in COMMAND_LEVELS.by_number.items() if kind.since <= level}
@@ -81,6 +86,7 @@ def test_partition_commands_have_the_arguments_of_the_release(known):
         assert count in (None, allowed_length(kind.row, level)), kind.name
 
 
+@LAST_RELEASE_ONLY
 def test_records_in_partition_entries_have_the_fields_of_the_release(known):
     attributes = BATCH_FLAGS.by_number[HAS_ATTRIBUTES].row.fields["attributes"].item
     rows = {"Rules": RULES, "RedriveSpec": REDRIVE_SPEC, "RecordAttributes": attributes}
@@ -95,9 +101,5 @@ def test_catalogue_and_coordinator_commands_have_the_fields_of_the_release(known
     for each in declarations():
         if each.log in ("catalogue", "coordinator", "strings") and each.level <= level and len(each.path) <= 1:
             counts[each.command] = counts.get(each.command, 0) + len(each.path)
-    for each in declarations():
-        # A field that older nodes ignore is written at every level, but set only from its own.
-        if each.command in counts and each.path[1:] == ("?set",) and each.level > level:
-            counts[each.command] -= 1
     for command, count in counts.items():
         assert command in NOT_BY_CLASS or count in known["lengths"].get(command, []), command

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import shutil
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -10,7 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import astuple
 
 from cluster.model.features import FEATURES
-from tests.compat.processes import Version
+from tests.compat.processes import Version, extract_paths, extract_release
 from tests.snapshots import replayer
 from tests.snapshots.cases import ENTRIES, LOGS
 from tests.snapshots.machines import MACHINES
@@ -34,6 +35,16 @@ def generate(kind: str, seed: int, level: int = FEATURES) -> Job:
         entries.append(astuple(entry))
     stops = [*sorted(Random(seed).sample(range(1, len(entries)), STOPS)), len(entries)]
     return Job(kind, entries, stops, reloads={})
+
+
+def generate_below_floor(kind: str, seeds: int, level: int, folder: Path) -> list[Job]:
+    """Generate logs with 0.5.0, the last release to declare the old levels of all commands."""
+    folder.mkdir()
+    generator = extract_release(folder, "c317a611")
+    extract_paths(folder, "c317a611", "tests")
+    shutil.copy(Path(__file__).with_name("old_logs.py"), folder / "tests/snapshots")
+    generator.run("tests.snapshots.old_logs", kind, seeds, level, folder / "jobs")
+    return [Job(*job) for job in pickle.loads((folder / "jobs").read_bytes())]
 
 
 def replay_here(job: Job) -> Replay:

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from cluster.model.features import LEVEL_5, LEVEL_7
+from cluster.model.features import FLOOR, LEVEL_5, LEVEL_7
 from tests.compat.processes import CURRENT, RELEASES, extract_release
 from tests.sampling import sampled
 from tests.snapshots.cases import LOGS
 from tests.snapshots.machines import MACHINES
-from tests.snapshots.recordings import Replay, generate, replay_here, replay_with
+from tests.snapshots.recordings import Replay, generate, generate_below_floor, replay_here, replay_with
 from tests.snapshots.twins import compare
 
 RELEASE_LEVELS = dict(zip(RELEASES, [5, 6, 7, 8, 9, 10], strict=True))
@@ -48,7 +48,10 @@ def test_a_release_and_the_current_code_continue_from_each_others_snapshots(comm
     if kind == "strings" and level < LEVEL_7:
         pytest.skip("this release has no state machine for strings")
     release = extract_release(tmp_path, commit)
-    jobs = [generate(kind, seed, level) for seed in range(SEEDS)]
+    if level < FLOOR:
+        jobs = generate_below_floor(kind, SEEDS, level, tmp_path / "generator")
+    else:
+        jobs = [generate(kind, seed, level) for seed in range(SEEDS)]
     expected = [replay_here(job) for job in jobs]
     rollbacks = [job._replace(reloads=replay.snapshots) for job, replay in zip(jobs, expected, strict=True)]
     for what, released_jobs in (("upgrade", jobs), ("rollback", rollbacks)):

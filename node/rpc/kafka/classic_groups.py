@@ -1,6 +1,6 @@
 """Coordinator RPCs for classic consumer groups, and for listing and deleting groups of all types.
 
-`@rpc` takes the request's wire number, and as `since` the feature level that it needs.
+`@rpc` takes the request's wire number.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ SYNC_WAIT_MS = 60_000
 """How long a forwarded sync waits for the group leader's assignments before it is sent again."""
 
 
-@rpc(155, since=6, read_only=True)
+@rpc(155, read_only=True)
 class IssueMemberIdRpc(CoordinatorRpc[None]):
     """Let a new member join with this id (KIP-394). It counts as a read, because nothing is replicated."""
 
@@ -31,7 +31,7 @@ class IssueMemberIdRpc(CoordinatorRpc[None]):
         return coordinator.classic.issue_id(self.group, self.member_id)
 
 
-@rpc(156, since=6)
+@rpc(156)
 class JoinClassicRpc(CoordinatorRpc[Joined]):
     group: str
     member_id: str
@@ -46,7 +46,7 @@ class JoinClassicRpc(CoordinatorRpc[Joined]):
         return coordinator.classic.join(self.group, self.member_id, self.is_new, self.profile)
 
 
-@rpc(157, since=6, wait_ms=SYNC_WAIT_MS)
+@rpc(157, wait_ms=SYNC_WAIT_MS)
 class SyncClassicRpc(CoordinatorRpc[Synced]):
     group: str
     caller: Caller
@@ -56,7 +56,7 @@ class SyncClassicRpc(CoordinatorRpc[Synced]):
         return coordinator.classic.sync(self.group, self.caller, self.assignments)
 
 
-@rpc(158, since=6, read_only=True)
+@rpc(158, read_only=True)
 class ClassicHeartbeatRpc(CoordinatorRpc[None]):
     group: str
     caller: Caller
@@ -65,7 +65,7 @@ class ClassicHeartbeatRpc(CoordinatorRpc[None]):
         return coordinator.classic.heartbeat(self.group, self.caller)
 
 
-@rpc(159, since=6)
+@rpc(159)
 class LeaveClassicRpc(CoordinatorRpc[list[str]]):
     """Remove members. Return for each the reason why it was not removed, or ""."""
 
@@ -77,7 +77,7 @@ class LeaveClassicRpc(CoordinatorRpc[list[str]]):
         return coordinator.classic.submit(Leave(self.group, self.members, coordinator.wall_ms()))
 
 
-@rpc(160, since=6, idempotent=False)
+@rpc(160, idempotent=False)
 class DeleteGroupRpc(CoordinatorRpc[None]):
     """Not idempotent: a retry could delete offsets that were committed after the first attempt."""
 
@@ -88,7 +88,7 @@ class DeleteGroupRpc(CoordinatorRpc[None]):
         return coordinator.classic.submit(DeleteGroup(self.group, unstages=True))
 
 
-@rpc(161, since=6, read_only=True)
+@rpc(161, read_only=True)
 class ReportGroupsRpc(CoordinatorRead[list[GroupReport]]):
     """Report one group, or all of the coordinator's groups if `group` is empty."""
 

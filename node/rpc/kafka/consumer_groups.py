@@ -1,6 +1,6 @@
 """Coordinator RPCs for Kafka clients' offsets and for Kafka's consumer protocol.
 
-`@rpc` gives a request its number on the wire. `since` is the feature level that the cluster needs for it.
+`@rpc` gives a request its number on the wire.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from node.rpc.base import (
 from replication.runtime.promise import Promise, resolved
 
 
-@rpc(165, since=6, idempotent=False)
+@rpc(165, idempotent=False)
 class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
     """Not idempotent: a retry could overwrite a later commit."""
 
@@ -66,7 +66,7 @@ class CommitGroupOffsetsRpc(CoordinatorRpc[None]):
         return committed
 
 
-@rpc(166, since=6, read_only=True)
+@rpc(166, read_only=True)
 class FetchGroupOffsetsRpc(CoordinatorRead[FetchedOffsets]):
     group: str
     topic_ids: list[int] | None
@@ -75,7 +75,7 @@ class FetchGroupOffsetsRpc(CoordinatorRead[FetchedOffsets]):
         return fetch_group_offsets(coordinator.state, self.group, self.topic_ids)
 
 
-@rpc(167, since=6, idempotent=False)
+@rpc(167, idempotent=False)
 class DeleteGroupOffsetsRpc(CoordinatorRpc[list[int]]):
     command: DeleteGroupOffsets
 
@@ -83,7 +83,7 @@ class DeleteGroupOffsetsRpc(CoordinatorRpc[list[int]]):
         return coordinator.replica.submit(encode_group_offsets(self.command))
 
 
-@rpc(168, since=6)
+@rpc(168)
 class ConsumerHeartbeatRpc(CoordinatorRpc[MemberStatus]):
     """A KIP-848 heartbeat. It is written to the log only if it changes the group."""
 
@@ -118,7 +118,7 @@ class GroupDescription(Struct, frozen=True):
     members: list[MemberDescription]
 
 
-@rpc(169, since=6, read_only=True)
+@rpc(169, read_only=True)
 class DescribeConsumerGroupRpc(CoordinatorRead[GroupDescription | None]):
     """Describe a broker-assigned group. The result is None if it has no members."""
 

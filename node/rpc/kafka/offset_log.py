@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from cluster.model.features import LEVEL_10
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.kafka.offset_log import OffsetPage
 from node.rpc.base import CoordinatorRead, rpc
 
 
-@rpc(421, since=LEVEL_10, read_only=True)
+@rpc(421, read_only=True)
 class ReadOffsetLogRpc(CoordinatorRead[OffsetPage | None]):
     """`OffsetLog.read` documents the fields and the result."""
 

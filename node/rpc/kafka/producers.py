@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from cluster.model.features import LEVEL_10
 from cluster.transactions.commands import (
     CompleteTransaction,
     ExtendTransaction,
@@ -27,7 +26,7 @@ from replication.runtime.promise import Promise
 T = TypeVar("T")
 
 
-@rpc(415, since=LEVEL_10, read_only=True)
+@rpc(415, read_only=True)
 class TicketRpc(CoordinatorRead[Ticket]):
     subject: Subject
 
@@ -35,7 +34,7 @@ class TicketRpc(CoordinatorRead[Ticket]):
         return coordinator.tickets.renew(self.subject, None, coordinator.replica.term)
 
 
-@rpc(416, since=LEVEL_10, read_only=True)
+@rpc(416, read_only=True)
 class TransactionOwnerRpc(CoordinatorRead[str | None]):
     name: str
 
@@ -60,7 +59,7 @@ class ProducerRpc(CoordinatorRpc[T], kw_only=True):
         raise NotImplementedError
 
 
-@rpc(417, since=LEVEL_10, idempotent=False)
+@rpc(417, idempotent=False)
 class InitProducerRpc(ProducerRpc[ProducerEpoch]):
     producer_id: int
     timeout_ms: int
@@ -73,7 +72,7 @@ class InitProducerRpc(ProducerRpc[ProducerEpoch]):
         return coordinator.transactions.start(command)
 
 
-@rpc(418, since=LEVEL_10, idempotent=False)
+@rpc(418, idempotent=False)
 class AddToTransactionRpc(ProducerRpc[Joined]):
     """Register participants in protocol 1."""
 
@@ -89,7 +88,7 @@ class AddToTransactionRpc(ProducerRpc[Joined]):
         return join_with_usual_groups(coordinator, self.name, self.groups, self.is_for_offsets, extend)
 
 
-@rpc(419, since=LEVEL_10, idempotent=False)
+@rpc(419, idempotent=False)
 class CompleteTransactionRpc(ProducerRpc[ProducerEpoch]):
     """Commit or abort. In protocol 2, return the id and epoch of the next transaction."""
 
@@ -112,7 +111,7 @@ class CompleteTransactionRpc(ProducerRpc[ProducerEpoch]):
         return ProducerEpoch(self.producer.producer_id, self.producer.epoch + 1)
 
 
-@rpc(420, since=LEVEL_10, idempotent=False)
+@rpc(420, idempotent=False)
 class StageGroupOffsetsRpc(ProducerRpc[None]):
     producer: ProducerEpoch
     member: str

@@ -8,7 +8,7 @@ from node.rpc.base import CoordinatorRead, rpc
 from plait.wire.errors import WrongKind
 
 
-@rpc(370, since=7)
+@rpc(370)
 class ShareHeartbeatRpc(CoordinatorRead[list[Place]]):
     """Add, renew or remove a member, and return its rank among the subscribers of each of its topics.
 
@@ -34,7 +34,7 @@ class ShareHeartbeatRpc(CoordinatorRead[list[Place]]):
         return coordinator.shares.heartbeat(name, self.member, self.session_ms)
 
 
-@rpc(371, since=7, read_only=True)
+@rpc(371, read_only=True)
 class DescribeShareGroupRpc(CoordinatorRead[ShareGroupMembers]):
     group: str
 
@@ -42,7 +42,7 @@ class DescribeShareGroupRpc(CoordinatorRead[ShareGroupMembers]):
         return coordinator.shares.describe(self.group)
 
 
-@rpc(372, since=7, read_only=True)
+@rpc(372, read_only=True)
 class ListShareGroupsRpc(CoordinatorRead[dict[str, list[str]]]):
     def read(self, coordinator: Coordinator) -> dict[str, list[str]]:
         return coordinator.shares.names()

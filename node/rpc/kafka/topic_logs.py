@@ -2,7 +2,7 @@
 
 Rule: TrimRpc deletes no record at or after the requested offset, and none of an open transaction.
 
-`@rpc` takes a request's wire number, its encoding, and the feature level that it needs (`since`); see base.py.
+`@rpc` takes a request's wire number and its encoding; see base.py.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from replication.peers.channels import Response
 from replication.runtime.promise import Promise, resolved
 
 
-@rpc(150, HEADER, since=6, read_only=True, traffic=True)
+@rpc(150, HEADER, read_only=True, traffic=True)
 class IsolatedFetchRpc(MailboxRpc[Fetched]):
     """Like FetchRpc, with an isolation level, and with the high watermark in the response."""
 
@@ -52,7 +52,7 @@ class IsolatedFetchRpc(MailboxRpc[Fetched]):
         return replace(FetchRpc.decode_response(fetch_fields, payload), high_watermark=high_watermark)
 
 
-@rpc(151, HEADER, since=6, read_only=True)
+@rpc(151, HEADER, read_only=True)
 class IsolatedLocateRpc(MailboxRpc[Located]):
     """Like FindOffsetRpc, with an isolation level, and with the matching record's timestamp in the response."""
 
@@ -72,7 +72,7 @@ class IsolatedLocateRpc(MailboxRpc[Located]):
         return Located(offset, start, end, Match(*match) if match else None)
 
 
-@rpc(152, HEADER, since=6)
+@rpc(152, HEADER)
 class TrimRpc(PartitionRpc[int]):
     """Advance the start offset by one bounded step towards `before`, and return it."""
 

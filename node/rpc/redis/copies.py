@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from cluster.model.features import LEVEL_10
 from node.rpc.base import LocalReplicas, Rpc, no_replica_error, rpc
 from replication.runtime.promise import Promise
 
@@ -16,7 +15,7 @@ class SyncedReplicas(Struct, frozen=True, array_like=True):
     followers: int
 
 
-@rpc(422, since=LEVEL_10, read_only=True)
+@rpc(422, read_only=True)
 class CountSyncedRpc(Rpc[SyncedReplicas]):
     """Count the replicas that have synced a Raft group's log up to `index`, or for 0, all that is committed.
 

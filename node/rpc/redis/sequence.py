@@ -8,7 +8,6 @@ from typing import Any, Self
 import cbor2
 from msgspec.structs import astuple
 
-from cluster.model.features import LEVEL_10
 from node.partition.actor import Partition
 from node.raft_groups.transient_errors import is_transient
 from node.rpc.base import DECLARED, rpc
@@ -21,7 +20,7 @@ Outcomes = list[Any]
 """The result or PlaitError of each request that has run."""
 
 
-@rpc(424, CBOR, since=LEVEL_10, traffic=True)
+@rpc(424, CBOR, traffic=True)
 class SequenceRpc(StreamRpc[Outcomes]):
     """Runs only the first request. The sender then sends the others again."""
 
@@ -55,7 +54,7 @@ class SequenceRpc(StreamRpc[Outcomes]):
         return [from_wire(*error) if error else value for value, error in cbor2.loads(bytes(payload))]
 
 
-@rpc(425, CBOR, since=LEVEL_10, idempotent=False, traffic=True)
+@rpc(425, CBOR, idempotent=False, traffic=True)
 class UnrepeatableSequenceRpc(SequenceRpc):
     """A sequence with a request that must not be sent again after a lost response."""
 

@@ -3,7 +3,7 @@
 Those that change a group carry an id in `request`, which makes a retry safe. Most results are [Status, value].
 A stream ID is one integer here, and an *offset* is an entry's position in the partition's log.
 
-`@rpc` gives a request's wire number and encoding, and in `since` the cluster feature level that it needs.
+`@rpc` gives a request's wire number and encoding.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ LOAD_BYTES = 4 << 20
 LOAD_STEP_ENTRIES = 16
 
 
-@rpc(225, CBOR, since=6, traffic=True)
+@rpc(225, CBOR, traffic=True)
 class GroupCommandRpc(StreamChangeRpc[Any]):
     """Apply an `Operation`."""
 
@@ -71,7 +71,7 @@ class GroupCommandRpc(StreamChangeRpc[Any]):
         return await proposed.wait()
 
 
-@rpc(226, CBOR, since=6, traffic=True)
+@rpc(226, CBOR, traffic=True)
 class ReadGroupRpc(StreamChangeRpc[Any]):
     """XREADGROUP, without blocking. `read` has the fields of a `GroupRead`."""
 
@@ -84,7 +84,7 @@ class ReadGroupRpc(StreamChangeRpc[Any]):
         return await partition.group_reads.read(self.request, self.group, GroupRead(*self.read))
 
 
-@rpc(227, CBOR, since=6, read_only=True)
+@rpc(227, CBOR, read_only=True)
 class WaitForGroupRpc(StreamRpc[None]):
     """Block an XREADGROUP until the stream or its groups change, or the leadership ends.
 
@@ -111,7 +111,7 @@ class WaitForGroupRpc(StreamRpc[None]):
             del partition.fetches.watchers[changed.set]
 
 
-@rpc(228, CBOR, since=6, read_only=True)
+@rpc(228, CBOR, read_only=True)
 class LoadEntriesRpc(StreamRpc[Any]):
     """Load entries up to LOAD_BYTES. Return the index in `offsets` at which to continue, and the entries found."""
 
@@ -131,7 +131,7 @@ class LoadEntriesRpc(StreamRpc[Any]):
         return next_index, entries
 
 
-@rpc(229, CBOR, since=6, read_only=True)
+@rpc(229, CBOR, read_only=True)
 class FindEntriesRpc(StreamRpc[Any]):
     """Return [[ID, offset], ...] for the entries that exist."""
 
@@ -141,7 +141,7 @@ class FindEntriesRpc(StreamRpc[Any]):
         return list((await partition.stream.find(self.ids)).items())
 
 
-@rpc(230, CBOR, since=6, read_only=True)
+@rpc(230, CBOR, read_only=True)
 class DescribeStreamGroupsRpc(StreamRpc[Any]):
     """Return the log time, and a row for each group with a row for each of its consumers, as XINFO needs them."""
 
@@ -171,7 +171,7 @@ class DescribeStreamGroupsRpc(StreamRpc[Any]):
         return now_ms, rows
 
 
-@rpc(231, CBOR, since=6, read_only=True)
+@rpc(231, CBOR, read_only=True)
 class PendingSummaryRpc(StreamRpc[Any]):
     group: bytes
 
@@ -179,7 +179,7 @@ class PendingSummaryRpc(StreamRpc[Any]):
         return summarize_pending(partition.state, self.group)
 
 
-@rpc(232, CBOR, since=6, read_only=True)
+@rpc(232, CBOR, read_only=True)
 class PendingRangeRpc(StreamRpc[Any]):
     group: bytes
     first_id: int
@@ -192,7 +192,7 @@ class PendingRangeRpc(StreamRpc[Any]):
         return list_pending(partition.state, partition.group_reads.now_ms(), *astuple(self))
 
 
-@rpc(233, CBOR, since=6, read_only=True)
+@rpc(233, CBOR, read_only=True)
 class GroupBacklogsRpc(StreamRpc[Any]):
     """Return [[group, unread entries, pending entries, consumers, reasons why it is stuck], ...]."""
 

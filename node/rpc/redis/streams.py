@@ -3,7 +3,7 @@
 - An *append* is one XADD. A request's *stamp* records the IDs that the leader has assigned to its appends.
 - `partition.failure` is None exactly while the local replica leads and serves.
 - An OutcomeUnknown is marked `forgotten` if a retry cannot learn the outcome either.
-- `@rpc` gives an RPC its number and encoding. `since` is the feature level that the cluster needs for it.
+- `@rpc` gives an RPC its number and encoding.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ async def _fail(error: Exception) -> None:
     raise error
 
 
-@rpc(215, CBOR, since=6, wait_ms=PUBLISH_WAIT_MS, traffic=True)
+@rpc(215, CBOR, wait_ms=PUBLISH_WAIT_MS, traffic=True)
 class AppendRpc(PartitionRpc[list[int]]):
     """Store appends as one batch, and return the ID or refusal of each. A retry gets the first outcomes."""
 
@@ -176,7 +176,7 @@ class AppendRpc(PartitionRpc[list[int]]):
         post_to(partition, publish, publish.promise)
 
 
-@rpc(243, CBOR, since=9, wait_ms=PUBLISH_WAIT_MS, traffic=True)
+@rpc(243, CBOR, wait_ms=PUBLISH_WAIT_MS, traffic=True)
 class PipelinedAppendRpc(AppendRpc):
     """An AppendRpc that is sent while the same node's request with the number `after` is still in flight.
 
@@ -188,7 +188,7 @@ class PipelinedAppendRpc(AppendRpc):
     after: int
 
 
-@rpc(216, CBOR, since=6, read_only=True, traffic=True)
+@rpc(216, CBOR, read_only=True, traffic=True)
 class ReadStreamRpc(StreamRpc[StreamPage]):
     """Read a page of the entries first_id..last_id, waiting up to `max_wait_ms` for the first."""
 
@@ -218,7 +218,7 @@ class ReadStreamRpc(StreamRpc[StreamPage]):
         return StreamPage([StreamEntry(*row) for row in entries], more)
 
 
-@rpc(217, CBOR, since=6, read_only=True)
+@rpc(217, CBOR, read_only=True)
 class DescribeStreamRpc(StreamRpc[StreamInfo]):
     with_entries: bool
 
@@ -233,7 +233,7 @@ class DescribeStreamRpc(StreamRpc[StreamInfo]):
         return StreamInfo(length, last_id, max_deleted_id, added, stable_id, first, last)
 
 
-@rpc(218, CBOR, since=6)
+@rpc(218, CBOR)
 class DeleteEntriesRpc(StreamChangeRpc[int]):
     """Delete entries by ID, and return how many existed. A retry does not count what a lost attempt deleted."""
 
@@ -256,7 +256,7 @@ class DeleteEntriesRpc(StreamChangeRpc[int]):
         return result == 0
 
 
-@rpc(219, CBOR, since=6)
+@rpc(219, CBOR)
 class TrimStreamRpc(StreamChangeRpc[int]):
     """Trim, and return the number of removed entries. A retry never removes more than the threshold allows."""
 
@@ -276,7 +276,7 @@ class TrimStreamRpc(StreamChangeRpc[int]):
         return result == 0
 
 
-@rpc(220, CBOR, since=6, idempotent=False)
+@rpc(220, CBOR, idempotent=False)
 class SetStreamIdRpc(StreamChangeRpc[str]):
     """XSETID: set the last ID and the counters. Return "", or the reason for a refusal:
 
@@ -339,7 +339,7 @@ def check_gaps(partition: Partition) -> None:
         )
 
 
-@rpc(241, CBOR, since=6)
+@rpc(241, CBOR)
 class ConfigureIdempotenceRpc(StreamChangeRpc[None]):
     duration_s: int | None
     max_size: int | None
@@ -348,13 +348,13 @@ class ConfigureIdempotenceRpc(StreamChangeRpc[None]):
         await partition.stream.propose(streams.configure(self.duration_s, self.max_size)).wait()
 
 
-@rpc(242, CBOR, since=6, read_only=True)
+@rpc(242, CBOR, read_only=True)
 class DescribeIdempotenceRpc(StreamRpc[IdempotenceInfo]):
     async def run(self, partition: Partition) -> IdempotenceInfo:
         return partition.state.stream.idempotence.describe(partition.wall_ms())
 
 
-@rpc(240, CBOR, since=6)
+@rpc(240, CBOR)
 class DeleteReferencedRpc(StreamChangeRpc[list[int]]):
     """XDELEX, or with a `group` XACKDEL. Return an outcome for each ID. The request id makes a retry safe."""
 

@@ -1,6 +1,6 @@
 """RPCs to the leader of the Raft group that stores all Redis strings.
 
-`@rpc` takes the request's number on the wire, and in `since` the cluster feature level that it needs.
+`@rpc` takes the request's number on the wire.
 `when_current` runs a read once everything that was committed before the request has been applied.
 """
 
@@ -38,7 +38,7 @@ class _StringRpc(Rpc[T]):
         raise NotImplementedError
 
 
-@rpc(280, since=7)
+@rpc(280)
 class WriteStringsRpc(_StringRpc[Outcomes]):
     IS_FENCED = True
 
@@ -65,7 +65,7 @@ class WriteStringsRpc(_StringRpc[Outcomes]):
         return replica.write(self.parts, self.grows)
 
 
-@rpc(281, since=7, read_only=True)
+@rpc(281, read_only=True)
 class ReadStringsRpc(_StringRpc[Outcomes]):
     operations: list[Operation]
 
@@ -73,7 +73,7 @@ class ReadStringsRpc(_StringRpc[Outcomes]):
         return replica.read(self.operations)
 
 
-@rpc(282, since=7, read_only=True)
+@rpc(282, read_only=True)
 class ScanStringsRpc(_StringRpc[tuple[int, list[str]]]):
     cursor: int
     count: int
@@ -82,7 +82,7 @@ class ScanStringsRpc(_StringRpc[tuple[int, list[str]]]):
         return replica.when_current(lambda: replica.scan(self.cursor, self.count))
 
 
-@rpc(283, since=7, read_only=True)
+@rpc(283, read_only=True)
 class CountStringsRpc(_StringRpc[dict[int, int]]):
     def run(self, replica: StringReplica) -> Promise[dict[int, int]]:
         return replica.when_current(lambda: dict(replica.state.index.counts))

@@ -7,7 +7,7 @@ stored or refused that batch.
 Rule: a dead letter is discarded only if it has nowhere to go: no target is set, no existing queue matches its
 route, or it is in a dead-letter cycle. Each discard is counted in `dropped_now`.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ DISCARD_RUNS_MAX = 100
 """Maximum offset ranges of pending dead letters discarded per command once the dead-letter queue is unset."""
 
 
-@command(30, since=5, arguments={"version": 5, "requeue": 6})
+@command(30)
 def set_target(
     state: State, _: int, log_time_ms: int, queue: str, version: int = 0, requeue: bool = False, /
 ) -> None:
     """Set the dead-letter queue. With an empty name, each call discards a chunk of the pending dead letters.
 
-    With `requeue` (level 6), those that reached `max_deliveries` become deliverable again instead. `version` is
+    With `requeue`, those that reached `max_deliveries` become deliverable again instead. `version` is
     the catalogue version from which the leader took this target and the queue's delivery rules.
     """
     state.outbox.set_target(queue, version)
@@ -52,7 +52,7 @@ def set_target(
             shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*offset_range)
 
 
-@command(310, since=8)
+@command(310)
 def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue: str, /) -> None:
     """Record that the leader is about to send the head to `queue`, so that a later change of target knows of it.
 
@@ -64,7 +64,7 @@ def pin_target(state: State, _: int, log_time_ms: int, subscription: str, queue:
         state.topic_subscriptions[subscription].outbox.pin(queue)
 
 
-@command(312, since=8)
+@command(312)
 def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch: int, sequence: int, /) -> None:
     """Make this queue refuse a batch of dead letters that may still be in flight to it.
 
@@ -94,7 +94,7 @@ def fence_outbox(state: State, _: int, log_time_ms: int, producer_id: int, epoch
     )
 
 
-@command(12, since=0)
+@command(12)
 def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Confirm that the head of the outbox reached the dead-letter queue."""
     target = state.outbox.former or state.outbox.target
@@ -103,7 +103,7 @@ def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, fir
         state.shared[subscription].finish_dead_letters(first, last, queue=queue)
 
 
-@command(70, since=5)
+@command(70)
 def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int, /) -> None:
     """Discard dead letters that would loop between queues forever, if they are the next to be sent."""
     history_event = 0
@@ -114,7 +114,7 @@ def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first:
         shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, history_event)
 
 
-@command(130, since=6, arguments={"settings": Record(Route), "choices": PLAIN}, cost=ENTRY_RANGES_MAX)
+@command(130, arguments={"settings": Record(Route), "choices": PLAIN}, cost=ENTRY_RANGES_MAX)
 def route(
     state: State, _: int, log_time_ms: int, settings: list[Any], choices: list[list[Any]], deleted: list[int], /
 ) -> None:
@@ -142,13 +142,13 @@ def route(
         outbox.routed.sequences.pop(target, None)
 
 
-@command(131, since=6, arguments={"part": 7})
+@command(131)
 def routed(
     state: State, _: int, log_time_ms: int, target: int, number: int, queue: str, part: list[int] | None = None, /
 ) -> int:
     """Confirm routed batch `number` for one target. Return how many records have now reached all their targets.
 
-    An empty `queue` says that the target was deleted. `part` (level 7) is [sequence number, record count], and
+    An empty `queue` says that the target was deleted. `part` is [sequence number, record count], and
     confirms only that many records from the start of the batch.
     """
     moved = 0

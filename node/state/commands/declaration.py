@@ -2,7 +2,8 @@
 
 A handler takes (state, lease id, log time, *arguments), is deterministic and returns plain data. In arguments,
 `ranges` is [[first, last], ...] and `items` is [[lease id, first, last], ...]. An argument with a default was
-added later. It declares its feature level in `arguments`, as does one that is not of a plain type.
+added later. One that the last release lacks declares its feature level in `arguments`, as a command does in
+`since`. An argument that is not of a plain type has a rule there (cluster/model/level_rules.py).
 
 A handler's lease id is unique to the command's place in the log. Only handlers that create a lease use it.
 
@@ -20,7 +21,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, cast
 
 from msgspec import Struct
 
-from cluster.model.level_rules import Field, Kind, Row, Rule, row_of
+from cluster.model.level_rules import PLAIN, Field, Kind, Row, Rule, row_of
 
 P = ParamSpec("P")
 
@@ -33,8 +34,6 @@ Costs = Callable[[str, int, int], int]
 
 class Declaration(Struct, frozen=True):
     handler: Callable[..., Any]
-    since: int
-    """The feature level that the cluster needs before the command may be written."""
     cost: int | Callable[..., int] = 1
     """The share of ENTRY_RANGES_MAX that it takes, or a function of (`Costs`, *arguments) that estimates that."""
     settles: bool = False
@@ -66,7 +65,7 @@ KINDS: dict[int, Kind] = {}
 def command(
     number: int,
     *,
-    since: int,
+    since: int = PLAIN,
     arguments: Mapping[str, Rule] | None = None,
     cost: int | Callable[..., int] = 1,
     settles: bool = False,
@@ -76,7 +75,7 @@ def command(
 
     def register(handler: Callable[Concatenate[Any, int, int, P], Any]) -> Builder[P]:
         assert number not in DECLARATIONS, f"command number {number} is taken"
-        DECLARATIONS[number] = Declaration(handler, since, cost, settles, step)
+        DECLARATIONS[number] = Declaration(handler, cost, settles, step)
         KINDS[number] = Kind(handler.__name__, since, arguments_row(handler, arguments or {}, skipped=3))
 
         @wraps(handler)
@@ -116,9 +115,9 @@ def arguments_row(handler: Callable[..., Any], rules: Mapping[str, Rule], skippe
     for parameter in list(signature(handler).parameters.values())[skipped:]:
         if parameter.kind is Parameter.VAR_POSITIONAL:  # it stands for the remaining arguments that have a rule
             named = {field.name for field in fields}
-            fields += [Field(name, parameter.annotation, is_optional=True) for name in rules if name not in named]
+            fields += [Field(name, parameter.annotation) for name in rules if name not in named]
         else:
-            fields.append(Field(parameter.name, parameter.annotation, parameter.default is not Parameter.empty))
+            fields.append(Field(parameter.name, parameter.annotation))
     return row_of(handler.__name__, fields, rules)
 
 

@@ -8,7 +8,7 @@ standby keeps its import open, and follows one checkpoint of its source after an
 
 `state.shared` has the delivery state of a queue, or of each shared subscription of a topic.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -87,13 +87,13 @@ def decoder_of(state: Importable) -> SnapshotDecoder:
     return decoder
 
 
-@command(260, since=6)
+@command(260)
 def begin(state: Importable, _: int, log_time_ms: int, export_id: str, snapshot_bytes: int, /) -> None:
     """Begin an import. Batches up to `finish` keep their exported offsets."""
     state.imported = ImportProgress(export_id, snapshot_bytes, is_active=True)
 
 
-@command(263, since=8)
+@command(263)
 def revise(
     state: Importable, _: int, log_time_ms: int, snapshot_bytes: int, dropped: Sequence[Sequence[int]], /
 ) -> None:
@@ -107,19 +107,19 @@ def revise(
     progress.drop(dropped)
 
 
-@command(269, since=9, arguments={"fields": Record(Origin)})
+@command(269, arguments={"fields": Record(Origin)})
 def set_origin(state: Importable, _: int, log_time_ms: int, fields: list[Any], /) -> None:
     """Record which of the source's checkpoints the import follows from here on. No `fields` means unknown."""
     state.imported.origin = Origin(*fields) if fields else None
 
 
-@command(261, since=6, arguments={"chunk": PLAIN})
+@command(261, arguments={"chunk": PLAIN})
 def add_chunk(state: Importable, _: int, log_time_ms: int, chunk: bytes, /) -> None:
     """Append the next part of the exported snapshot."""
     state.imported.chunks.append(chunk)
 
 
-@command(262, since=6)
+@command(262)
 def finish(state: Importable, _: int, log_time_ms: int) -> None:
     """Replace the state with the imported one, but keep this cluster's settings, subscription ids and counters."""
     incoming = run_steps(decoder_of(state).steps())

@@ -6,14 +6,14 @@ that the leader proposes the bounded command 65 in place of command 6. A variant
 
 `state.shared` has the queue, or a topic's shared subscriptions. `state.usage` tracks the attached consumers.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from node.delivery.lease_owners import OWNER_LEVELS, connection_of
+from node.delivery.lease_owners import connection_of
 from node.delivery.record_state import Loss
 from node.delivery.subscription import SharedSubscription
 from node.state.commands.argument_levels import STEP
@@ -21,14 +21,14 @@ from node.state.commands.declaration import budget_cost, command, ranges_cost
 from node.state.commands.interface import Ranges, State
 
 
-@command(6, since=0, step=65)
+@command(6, step=65)
 def due(state: State, _: int, log_time_ms: int) -> None:
     """Process lease timeouts, ended delays and expired TTLs."""
     for shared in state.shared.values():
         shared.due(log_time_ms)
 
 
-@command(65, since=5, arguments=STEP, cost=budget_cost)
+@command(65, arguments=STEP, cost=budget_cost)
 def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     loss, budget = _loss_and_budget(step)
     for shared in _in_order(state):
@@ -37,7 +37,7 @@ def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     return budget <= 0
 
 
-@command(311, since=8, cost=ranges_cost)
+@command(311, cost=ranges_cost)
 def expire_early(state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, /) -> None:
     """Expire the ready records in the ranges that are in the last millisecond of their TTL.
 
@@ -47,7 +47,7 @@ def expire_early(state: State, _: int, log_time_ms: int, subscription: str, rang
         state.shared[subscription].expire_early(log_time_ms + 1, first, last)
 
 
-@command(5, since=0, arguments={"consumer": OWNER_LEVELS}, step=66)
+@command(5, step=66)
 def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str, /) -> None:
     """Requeue the consumer's records in every subscription."""
     state.usage.detach(log_time_ms, consumer)
@@ -55,7 +55,7 @@ def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str, /) -> N
         shared.consumer_gone(log_time_ms, consumer)
 
 
-@command(66, since=5, arguments={"consumer": OWNER_LEVELS} | STEP, cost=budget_cost)
+@command(66, arguments=STEP, cost=budget_cost)
 def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, /, *step: Any) -> bool:
     loss, budget = _loss_and_budget(step)
     state.usage.detach(log_time_ms, consumer)
@@ -64,7 +64,7 @@ def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, /,
     return budget <= 0
 
 
-@command(10, since=0, step=67)
+@command(10, step=67)
 def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnation: int, /) -> None:
     """Requeue the records that were leased through the node's earlier incarnations."""
     for shared in state.shared.values():
@@ -75,7 +75,7 @@ def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnatio
         state.usage.detach(log_time_ms, consumer)
 
 
-@command(67, since=5, arguments=STEP, cost=budget_cost)
+@command(67, arguments=STEP, cost=budget_cost)
 def node_restarted_step(
     state: State, _: int, log_time_ms: int, node: int, incarnation: int, /, *step: Any
 ) -> bool:
@@ -91,7 +91,10 @@ def node_restarted_step(
 
 
 def _loss_and_budget(step: tuple[Any, ...]) -> tuple[Loss, int]:
-    """Decode a command's last arguments: how the leases ended (absent before level 6) and the work limit."""
+    """Decode a command's last arguments: how the leases ended and the work limit.
+
+    Replay only: entries from below feature level 6 have the work limit alone.
+    """
     if len(step) == 1:
         (budget,) = step
         return Loss(), budget

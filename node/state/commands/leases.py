@@ -4,9 +4,8 @@ Each of `items` is (lease id, first offset, last offset). Records that their lea
 `shared` is the delivery state of a queue or of a topic's subscription, or None if the subscription was deleted.
 
 Each handler takes (state, lease id, log time, *arguments). That lease id is a fresh one, which only the handlers
-that create a lease use. `@command` takes the command's number in the log, the feature level that it needs
-(`since`), an estimate of its work (`cost`), and whether it acts on existing leases as an ack does (`settles`); see
-declaration.py.
+that create a lease use. `@command` takes the command's number in the log, an estimate of its work (`cost`), and
+whether it acts on existing leases as an ack does (`settles`); see declaration.py.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from collections.abc import Sequence
 
 from node.delivery import claim, visibility
 from node.delivery.discard_counts import UNDECODABLE
-from node.delivery.lease_owners import OWNER_LEVELS, is_sqs_owner
+from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.record_state import FREE, LEASED
 from node.delivery.subscription import LeaseItem, Settled
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
@@ -27,7 +26,7 @@ def _lease_cost(costs: Costs, subscription: str, consumer: str, lease_ms: int, r
     return sum([costs(subscription, first, last) for first, last in ranges])
 
 
-@command(1, since=0, arguments={"consumer": OWNER_LEVELS, "whole_groups": 6, "large": 7}, cost=_lease_cost)
+@command(1, cost=_lease_cost)
 def lease(
     state: State,
     lease_id: int,
@@ -41,7 +40,7 @@ def lease(
 ) -> tuple[int, list[tuple[int, int, int]]]:
     """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges.
 
-    With `whole_groups` (level 6), the lease may take several records of one message group. `large` selects higher
+    With `whole_groups`, the lease may take several records of one message group. `large` selects higher
     in-flight limits.
     """
     shared = state.shared.get(subscription)
@@ -56,7 +55,7 @@ def lease(
     return lease_id, runs
 
 
-@command(21, since=5, arguments={"consumer": OWNER_LEVELS}, cost=ENTRY_RANGES_MAX)
+@command(21, cost=ENTRY_RANGES_MAX)
 def claim_idle(
     state: State,
     lease_id: int,
@@ -79,7 +78,7 @@ def claim_idle(
     )
 
 
-@command(60, since=5, arguments={"consumer": OWNER_LEVELS}, cost=_lease_cost)
+@command(60, cost=_lease_cost)
 def make_durable(
     state: State,
     _: int,
@@ -99,7 +98,7 @@ def make_durable(
     state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
 
 
-@command(2, since=0, settles=True)
+@command(2, settles=True)
 def ack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     shared = state.shared.get(subscription)
     if shared is None:
@@ -108,7 +107,7 @@ def ack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequen
     return without_trimmed(state, subscription, settled) if settled.lost else settled
 
 
-@command(190, since=6, settles=True)
+@command(190, settles=True)
 def ack_delivered(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
 ) -> Settled:
@@ -132,13 +131,13 @@ def ack_delivered(
     return Settled(acked, [])
 
 
-@command(61, since=5, settles=True)
+@command(61, settles=True)
 def ack_soft(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     """Acknowledge records that were delivered under soft leases."""
     return state.shared[subscription].ack_soft(log_time_ms, items)
 
 
-@command(3, since=0, settles=True)
+@command(3, settles=True)
 def return_(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], delay_ms: int, /
 ) -> Settled:
@@ -147,21 +146,21 @@ def return_(
     return shared.return_(log_time_ms, items, delay_ms) if shared else _all_lost(items)
 
 
-@command(320, since=9, settles=True)
+@command(320, settles=True)
 def nack(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     """Requeue leased records that have not failed, as AMQP's basic.nack does from RabbitMQ 4.3 on."""
     shared = state.shared.get(subscription)
     return shared.return_(log_time_ms, items, has_failed=False) if shared else _all_lost(items)
 
 
-@command(68, since=6, settles=True)
+@command(68, settles=True)
 def release(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
     """Requeue leased records without counting the delivery."""
     shared = state.shared.get(subscription)
     return shared.return_(log_time_ms, items, count_delivery=False) if shared else _all_lost(items)
 
 
-@command(4, since=0, settles=True)
+@command(4, settles=True)
 def extend(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], lease_ms: int, /
 ) -> Settled:
@@ -169,7 +168,7 @@ def extend(
     return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
 
 
-@command(271, since=7, settles=True)
+@command(271, settles=True)
 def set_visibility(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], hidden_ms: int, /
 ) -> Settled:
@@ -178,11 +177,11 @@ def set_visibility(
     return visibility.set_visibility(shared, log_time_ms, items, hidden_ms) if shared else _all_lost(items)
 
 
-@command(14, since=4, arguments={"error": 6}, settles=True)
+@command(14, settles=True)
 def reject(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], error: str = "", /
 ) -> Settled:
-    """Dead-letter or discard records that their consumer rejected. `error` needs level 6."""
+    """Dead-letter or discard records that their consumer rejected."""
     shared = state.shared.get(subscription)
     if shared is None:
         return _all_lost(items)
@@ -191,7 +190,7 @@ def reject(
     return settled
 
 
-@command(90, since=6)
+@command(90)
 def drop_undecodable(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /
 ) -> None:

@@ -5,7 +5,7 @@ and never lies beyond the end of the log.
 
 A newer mirror has a higher epoch. `copied_end` is the offset up to which mirrors have filled the log.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from plait.wire.mirror.operations import ReturnPlan
 from plait.wire.mirror.plans import extended
 
 
-@command(340, since=9)
+@command(340)
 def claim(state: State, _: int, log_time_ms: int, epoch: int, locks: bool, /) -> None:
     """Give the partition to the mirror that has `epoch`.
 
@@ -34,13 +34,13 @@ def claim(state: State, _: int, log_time_ms: int, epoch: int, locks: bool, /) ->
         state.compaction.is_unlimited = True  # lift the limit on gaps, since the source may have any number
 
 
-@command(341, since=9)
+@command(341)
 def finish(state: State, _: int, log_time_ms: int, epoch: int, /) -> None:
     """End the mirroring: refuse the mirror's further writes, and accept publishes again."""
     state.mirror = replace(state.mirror, epoch=epoch, is_finished=True, is_locked=False, next_gaps=None)
 
 
-@command(342, since=9)
+@command(342)
 def skip_to(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
     """Move the end of the log over offsets that have no records."""
     if offset > state.next_offset:
@@ -51,13 +51,13 @@ def skip_to(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
         state.mirror = replace(state.mirror, copied_end=offset)
 
 
-@command(343, since=9)
+@command(343)
 def expect_batch(state: State, _: int, log_time_ms: int, gaps: Ranges, /) -> None:
     """Announce the gaps in the mirror's next batch. They take effect only if and when that batch is applied."""
     state.mirror = replace(state.mirror, next_gaps=[(first, last) for first, last in gaps])
 
 
-@command(344, since=9, arguments={"step": Record(ReturnPlan)})
+@command(344, arguments={"step": Record(ReturnPlan)})
 def plan_return(state: State, _: int, log_time_ms: int, step: bytes, /) -> None:
     """Add a step to the plan by which a mirror copies this partition back to the other broker."""
     plan = extended(state.mirror.plan, msgpack.decode(step, type=ReturnPlan))

@@ -3,7 +3,7 @@
 Before feature level 7, AMQP's priorities were stored scaled down to ten levels. Level 7 ended the scaling, and
 level 8 added these commands to correct the priorities that were already stored.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from node.state.commands.interface import Ranges, State
 from node.state.subscriptions import QUEUE_SUBSCRIPTION
 
 
-@command(290, since=8, cost=ENTRY_RANGES_MAX)
+@command(290, cost=ENTRY_RANGES_MAX)
 def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> None:
     """Set the priority of the unsettled records in each (first, last, priority) of the sorted `runs`."""
     window = state.shared[QUEUE_SUBSCRIPTION].window
@@ -34,7 +34,7 @@ def set_priorities(state: State, _: int, log_time_ms: int, runs: Ranges, /) -> N
     window.offer(lowest, highest)
 
 
-@command(291, since=8)
+@command(291)
 def finish_priorities(state: State, _: int, log_time_ms: int, /) -> None:
     """Record that the partition has no scaled priorities left."""
     state.has_exact_priorities = True

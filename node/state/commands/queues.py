@@ -3,7 +3,7 @@
 Rule: overflow never removes a leased record, and a purge does so only on request. Every record that these commands
 discard is counted by reason in `dropped_now`.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 `cost` estimates the work of applying a command, in offset ranges. One log entry has a budget of ENTRY_RANGES_MAX.
 """
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from cluster.model.level_rules import PLAIN
 from node.delivery import overflow, purge
 from node.delivery.discard_counts import OVERFLOW, PURGED
 from node.delivery.record_state import DeliveryRules
@@ -25,7 +26,7 @@ QueueLimits = tuple[int | None, int | None]
 """A queue's (maximum records, maximum bytes). None means unlimited."""
 
 
-@command(13, since=0, arguments={"rules": RULES})
+@command(13, arguments={"rules": RULES})
 def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: list[Any], /) -> None:
     """Set a queue's delivery rules."""
     if subscription in state.shared:
@@ -33,13 +34,13 @@ def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: 
         state.may_be_fair = True  # makes the leader check whether the new rules have `fair_by`
 
 
-@command(73, since=5)
+@command(73)
 def settings_barrier(state: State, _: int, log_time_ms: int, version: int, /) -> None:
     """Require leaders of this partition to have the settings of at least catalogue `version` before serving."""
     state.barrier_version = max(state.barrier_version, version)
 
 
-@command(270, since=7)
+@command(270)
 def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, total: int, /) -> None:
     """Count the messages that a node has dropped because the queue was full.
 
@@ -54,7 +55,7 @@ def count_discards(state: State, _: int, log_time_ms: int, incarnation: int, tot
         state.shared[QUEUE_SUBSCRIPTION].dropped_now[OVERFLOW] += added
 
 
-@command(20, since=5, arguments={"reason": 6}, cost=ENTRY_RANGES_MAX)
+@command(20, cost=ENTRY_RANGES_MAX)
 def purge_step(
     state: State,
     _: int,
@@ -64,9 +65,8 @@ def purge_step(
     before: int,
     leased: bool,
     reason: str = PURGED,
-    /,
 ) -> tuple[int, int, bool]:
-    """Drop a chunk of [first, before), including leased records if `leased`. `reason` needs level 6.
+    """Drop a chunk of [first, before), including leased records if `leased`.
 
     Return (records dropped, offset to resume at, whether the purge is complete).
     """
@@ -86,7 +86,7 @@ def purge_step(
     return dropped, resume_at, is_complete
 
 
-@command(272, since=7)
+@command(272)
 def forget_dedup_ids(state: State, _: int, log_time_ms: int) -> None:
     state.dedup.clear()
     state.dedup_claims.clear()
@@ -96,7 +96,7 @@ def _oldest_cost(costs: Costs, subscription: str, records: int, *_: Any) -> int:
     return min(int(records), ENTRY_RANGES_MAX)  # each record may be a separate range
 
 
-@command(9, since=0, arguments={"limits": 5}, cost=_oldest_cost)
+@command(9, arguments={"limits": PLAIN}, cost=_oldest_cost)
 def drop(
     state: State,
     _: int,
@@ -112,15 +112,15 @@ def drop(
     The command has two forms:
 
     - With `limits`, the number to drop is worked out here. `records` only estimates the command's cost.
-    - Log entries from before feature level 5 have no `limits`, and drop the fixed number `records`. They may also
-      drop records at or above `before` that have a delay, TTL, priority or group.
+    - Replay only: entries from below feature level 5 have no `limits`, and drop the fixed number `records`. They
+      may also drop records at or above `before` that have a delay, TTL, priority or group.
     """
     shared = state.shared[subscription]
     surplus, before = _surplus(state, subscription, records, before, limits)
     shared.dropped_now[OVERFLOW] += overflow.drop_oldest(shared, log_time_ms, surplus, before)
 
 
-@command(11, since=0, arguments={"limits": 5}, cost=_oldest_cost)
+@command(11, arguments={"limits": PLAIN}, cost=_oldest_cost)
 def dead_letter(
     state: State,
     _: int,
@@ -136,7 +136,7 @@ def dead_letter(
     overflow.dead_letter_oldest(state.shared[subscription], log_time_ms, surplus, before)
 
 
-@command(15, since=7, cost=ranges_cost)
+@command(15, cost=ranges_cost)
 def evict(
     state: State, _: int, log_time_ms: int, subscription: str, ranges: Ranges, dead_letters: bool, /
 ) -> None:
@@ -154,7 +154,7 @@ def _set_sizes_cost(costs: Costs, subscription: str, runs: Ranges) -> int:
     return len(runs) + costs(subscription, first, last) - 1
 
 
-@command(16, since=7, cost=_set_sizes_cost)
+@command(16, cost=_set_sizes_cost)
 def set_sizes(state: State, _: int, log_time_ms: int, subscription: str, runs: Ranges, /) -> None:
     """Record body sizes, as sorted (first, last, bytes of each), for the unsettled records that have none."""
     if runs:

@@ -14,7 +14,7 @@ from node.structures.ranges import Range
 from plait.wire.errors import InUse, Overloaded, PlaitError, Unavailable
 
 
-@command(22, since=5, arguments={"fields": REDRIVE_SPEC})
+@command(22, arguments={"fields": REDRIVE_SPEC})
 def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: list[Any], /) -> int | PlaitError:
     """Start a redrive from a `RedriveSpec`, and return its limit. A retry with its token changes nothing."""
     last, request = state.redrive, RedriveSpec(*fields)
@@ -29,7 +29,7 @@ def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: l
     return state.redrive.spec.limit
 
 
-@command(23, since=5, cost=ENTRY_RANGES_MAX)
+@command(23, cost=ENTRY_RANGES_MAX)
 def redrive_step(
     state: State,
     _: int,
@@ -59,7 +59,7 @@ def redrive_step(
     redrive.clear_if_finished()
 
 
-@command(24, since=5)
+@command(24)
 def redriven(
     state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str, first: int, last: int, /
 ) -> None:
@@ -69,7 +69,7 @@ def redriven(
         state.redrive.clear_if_finished()
 
 
-@command(100, since=6, arguments={"large": 7}, cost=ENTRY_RANGES_MAX)
+@command(100, cost=ENTRY_RANGES_MAX)
 def redeliver(
     state: State,
     _: int,
@@ -109,7 +109,7 @@ def redeliver(
     return refusals
 
 
-@command(101, since=6, cost=ENTRY_RANGES_MAX)
+@command(101, cost=ENTRY_RANGES_MAX)
 def redelivered(
     state: State,
     _: int,
@@ -132,7 +132,7 @@ def redelivered(
         redrive.clear_if_finished()
 
 
-@command(25, since=5)
+@command(25)
 def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str, /) -> bool:
     """Stop the redrive and unlock a chunk of its unsent records. Return True when none are left.
 
@@ -145,7 +145,7 @@ def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str, /) -
     return not cancelled
 
 
-@command(26, since=5)
+@command(26)
 def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str, /) -> None:
     """Requeue a chunk of the records that a redrive cannot move because their target was deleted."""
     if state.redrive.number == number:
@@ -154,7 +154,7 @@ def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, numb
         state.redrive.clear_if_finished()
 
 
-@command(72, since=5)
+@command(72)
 def redrive_passed(state: State, _: int, log_time_ms: int, subscription: str, number: int, /) -> None:
     """Record that the rest of redrive `number`'s message limit was handed to the next partition."""
     if state.redrive.number == number:

@@ -7,8 +7,8 @@ The leader chooses what to remove (node/partition/retention/). Every replica enf
 - With tiered storage, records leave the local disks only if the *archive*, an object store, has them without a
   gap. `state.tier` lists the *spans*, the offset ranges that the archive has.
 
-Each handler takes (state, lease id, log time, *arguments). `@command` gives its number in the log, the feature
-level that it needs (`since`), and how much of a log entry's work budget it uses (`cost`); see declaration.py.
+Each handler takes (state, lease id, log time, *arguments). `@command` gives its number in the log, and
+how much of a log entry's work budget it uses (`cost`); see declaration.py.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from node.state.compaction import unpack_ranges
 from plait.wire.backup.tiers import Offer
 
 
-@command(8, since=0, cost=ENTRY_RANGES_MAX)
+@command(8, cost=ENTRY_RANGES_MAX)
 def trim(state: State, _: int, log_time_ms: int, offset: int, /) -> None:
     """Remove the records below the offset, for retention."""
     state.trim(offset)
 
 
-@command(71, since=5, cost=ENTRY_RANGES_MAX)
+@command(71, cost=ENTRY_RANGES_MAX)
 def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost: int, /) -> None:
     """Drop pending dead letters that block retention, then trim. `lost` is the offset below which to drop them."""
     for subscribed in state.topic_subscriptions.values():
@@ -36,7 +36,7 @@ def trim_dead_letters(state: State, _: int, log_time_ms: int, offset: int, lost:
     state.trim(offset)
 
 
-@command(264, since=8, arguments={"encoded": Record(Offer)})
+@command(264, arguments={"encoded": Record(Offer)})
 def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
     """Record that the archive has further spans, so that replicas may drop those records.
 
@@ -52,11 +52,11 @@ def tier(state: State, _: int, log_time_ms: int, encoded: bytes, /) -> None:
         state.tier = new
 
 
-@command(55, since=5, arguments={"ranges": PLAIN, "lift_limit": 7})
+@command(55, arguments={"ranges": PLAIN})
 def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: bool = False) -> None:
     """Record the packed ranges that compaction removed, as gaps in the log.
 
-    Nodes below feature level 7 need a limit on the number of gaps. `lift_limit` removes that limit.
+    Replay only: entries from below feature level 7 lack `lift_limit`, and keep a limit on the number of gaps.
     """
     if lift_limit:
         state.compaction.is_unlimited = True
@@ -66,7 +66,7 @@ def compact(state: State, _: int, log_time_ms: int, ranges: bytes, lift_limit: b
     state.transactions.aborted.remove(removed)  # a record that is gone need not be remembered as aborted
 
 
-@command(56, since=5)
+@command(56)
 def compacted(state: State, _: int, log_time_ms: int, until: int, tombstones: int, before_ms: int, /) -> None:
     """Record a finished compaction pass: below offset `until`, keys are unique and `tombstones` tombstones remain.
 

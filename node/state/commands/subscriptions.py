@@ -7,7 +7,7 @@ A shared subscription consumes a topic like a queue. Its `shared` has the delive
 `outbox` has the dead letters that have yet to reach its dead-letter queue. If it has a filter, the leader checks
 the records in order, and `filtered_until` is the first offset that is still unchecked.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -24,15 +24,18 @@ from node.state.commands.interface import State
 from node.state.subscriptions import NO_FILTER, TopicSubscription
 
 
-@command(7, since=0)
+@command(7)
 def subscribe(state: State, _: int, log_time_ms: int, subscription: str, offset: int, /) -> None:
-    """Create only a shared subscription's delivery state. Unlike `create`, this gives it no id or rules."""
+    """Create only a shared subscription's delivery state. Unlike `create`, this gives it no id or rules.
+
+    Replay only: no code proposes it. Only logs from before 0.1.0 can have it.
+    """
     if subscription not in state.shared:
         state.shared[subscription] = SharedSubscription(max(offset, state.start_offset))
         state.transactions.reset_subscription(subscription)
 
 
-@command(35, since=5, arguments={"rules": RULES})
+@command(35, arguments={"rules": RULES})
 def create(
     state: State,
     _: int,
@@ -62,7 +65,7 @@ def create(
     return True
 
 
-@command(102, since=6, arguments={"rules": RULES})
+@command(102, arguments={"rules": RULES})
 def configure(
     state: State,
     _: int,
@@ -96,7 +99,7 @@ def configure(
         shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*offset_range)
 
 
-@command(36, since=5)
+@command(36)
 def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, /) -> bool:
     """Delete a subscription, unless a newer one has its name."""
     subscription = state.topic_subscriptions.get(name)
@@ -108,7 +111,7 @@ def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: i
     return True
 
 
-@command(37, since=5)
+@command(37)
 def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, offset: int, /) -> int | None:
     """Restart a subscription at an offset. Return the clamped offset, or None if the subscription is gone."""
     subscription = _find(state, name, subscription_id)
@@ -125,7 +128,7 @@ def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int
     return start
 
 
-@command(38, since=5, cost=ENTRY_RANGES_MAX)
+@command(38, cost=ENTRY_RANGES_MAX)
 def apply_filter(
     state: State,
     _: int,
@@ -149,7 +152,7 @@ def apply_filter(
     return True
 
 
-@command(39, since=5, arguments={"epoch": 6})
+@command(39)
 def dead_lettered(
     state: State,
     _: int,
@@ -163,7 +166,9 @@ def dead_lettered(
 ) -> bool:
     """Confirm that a subscription's oldest pending dead letters are stored in its dead-letter queue.
 
-    `epoch` is the producer epoch with which they were sent. It is None below feature level 6.
+    `epoch` is the producer epoch with which they were sent.
+
+    Replay only: entries from below feature level 6 lack it.
     """
     subscription = _find(state, name, subscription_id)
     if subscription is None:

@@ -6,14 +6,14 @@ from collections.abc import Callable, Sequence
 from inspect import signature
 from typing import Any
 
-from cluster.model.level_rules import UNDECLARED, Kinds, level_of
+from cluster.model.level_rules import Kinds, level_of
 from node.state.commands.declaration import DECLARATIONS, KINDS, Declaration
 from node.state.commands.interface import State
 from replication.machine.interface import NewerVersion
 from replication.runtime.modules import import_all
 
 import_all("node.state.commands")
-_UNKNOWN = Declaration(lambda: None, UNDECLARED)  # accepts no arguments, so applying it raises NewerVersion
+_UNKNOWN = Declaration(lambda: None)  # accepts no arguments, so applying it raises NewerVersion
 COMMAND_LEVELS = Kinds(KINDS)
 
 

@@ -4,8 +4,7 @@ Log time is the leader's clock as recorded in log entries. Lease deadlines, dela
 they are shifted with it. The times of producers, forwarded requests and transaction fences are not: their tables
 are bounded by size, and remembering an entry for longer is safe.
 
-Each handler takes (state, lease id, log time, *arguments). In `@command`, `since` is the feature level that the
-command needs; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class Shiftable(State, Protocol):
     stream_marks: StreamMarks
 
 
-@command(273, since=7)
+@command(273)
 def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
     """Move the log time back to `to_ms`, together with the times that were stored while it was wrong."""
     if not state.is_queue and state.next_offset:
@@ -43,7 +42,7 @@ def rewind(state: Shiftable, _: int, log_time_ms: int, to_ms: int, /) -> None:
     _shift(state, state.rewound)
 
 
-@command(274, since=7)
+@command(274)
 def undo_rewind(state: Shiftable, _: int, log_time_ms: int) -> None:
     """Move the log time and the stored times forward by the size of the last rewind."""
     if state.rewound is not None:

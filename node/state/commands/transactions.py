@@ -1,6 +1,6 @@
 """Command handlers for a partition's part in a transaction.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from node.state.transactions import UNLIMITED_BUDGET
 from plait.wire.errors import PlaitError
 
 
-@command(45, since=5, arguments={"has_level_7": 7})
+@command(45)
 def begin(
     state: State,
     _: int,
@@ -25,11 +25,14 @@ def begin(
     has_level_7: bool = False,
     /,
 ) -> PlaitError | None:
-    """Open a transaction, unless `until_ms` has passed. `has_level_7` selects feature level 7's higher limits."""
+    """Open a transaction, unless `until_ms` has passed.
+
+    Replay only: entries from below feature level 7 lack `has_level_7`, and get LEVEL_6_LIMITS.
+    """
     return state.transactions.begin(log_time_ms, producer_id, serial, until_ms, has_level_7)
 
 
-@command(330, since=9)
+@command(330)
 def begin_checked(state: State, _: int, log_time_ms: int, producer_id: int, serial: int, until_ms: int, /) -> None:
     """Open a transaction whose limits the leader has already checked. Its first batch follows in the log."""
     state.transactions.begin_checked(log_time_ms, producer_id, serial, until_ms)
@@ -39,7 +42,7 @@ def _ack_cost(costs: Costs, producer_id: int, epoch: int, subscription: str, ite
     return sum(costs(subscription, first, last) for _, first, last in items)
 
 
-@command(46, since=5, cost=_ack_cost)
+@command(46, cost=_ack_cost)
 def ack(
     state: State,
     _: int,
@@ -57,7 +60,7 @@ def ack(
     return state.transactions.ack(producer_id, epoch, subscription, items)
 
 
-@command(47, since=5, arguments={"budget": 5}, cost=budget_cost, step=47)
+@command(47, cost=budget_cost, step=47)
 def end(
     state: State,
     _: int,

@@ -27,7 +27,7 @@ class PendingEntry(NamedTuple):
     sequence: int = 0
     """Breaks ties between entries with equal `delivered_ms`.
 
-    It is 0 until all nodes support it (feature level 9). The IDs then break the ties.
+    Replay only: it is 0 in logs from below feature level 9. The IDs then break the ties.
     """
     shifts: int = 0
     """How many of the list's time shifts are already applied to `delivered_ms`. Snapshots leave this out."""
@@ -141,7 +141,7 @@ def _shifted(entry: PendingEntry, shifts: tuple[TimeShift, ...]) -> PendingEntry
 
 def _row(entry_id: int, entry: PendingEntry) -> list[Any]:
     row = [entry_id, entry.offset, entry.consumer, entry.delivered_ms, entry.deliveries]
-    # A sequence of 0 is left out, so that older nodes can read the row.
+    # A sequence of 0 is left out.
     return [*row, entry.sequence] if entry.sequence else row
 
 

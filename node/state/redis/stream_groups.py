@@ -17,7 +17,7 @@ from replication.machine.snapshot_rows import CHUNK_ROWS, unpack_rows
 
 
 class GroupLimits(NamedTuple):
-    """Limits that the leader puts in each command. The defaults are those below feature level 7."""
+    """Limits that the leader puts in each command. Replay only: logs from below level 7 have the defaults."""
 
     groups: int = 1_000
     """Maximum groups of one stream."""
@@ -138,7 +138,7 @@ def _encode(version: int, results: list[Any], groups: Sequence[_FrozenGroup]) ->
     for group in groups:
         pending = yield from group.pending
         row = [group.name, group.last_id, group.entries_read, group.consumers, pending]
-        if group.sequence:  # nodes below feature level 9 cannot read it
+        if group.sequence:  # stored only when in use
             row.append(group.sequence)
         encoded.append(row)
     return [version, results, encoded] if results or groups else []

@@ -13,7 +13,7 @@ from msgspec import msgpack
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.command_features import feature_to_propose
 from cluster.model.command_table import CATALOGUE
-from cluster.model.features import FEATURES, LEVEL_5, LEVEL_7, LEVEL_9
+from cluster.model.features import FEATURES, FLOOR
 from cluster.model.subscription_settings import SubscriptionSettings
 from cluster.model.topic_settings import QueueSettings, TopicSettings
 from cluster.policies.policy import KEYS
@@ -149,6 +149,11 @@ class CatalogueLog(LogGenerator):
     def activate_next_level(self):
         self.require(self.state.features_used < self.level)
         return self.command("ActivateFeatures", self.state.features_used + 1)
+
+    @step()
+    def activate_without_old_nodes(self):
+        self.require(self.state.features_used < FLOOR < self.level)  # 0.5.0 lacks this command
+        return self.command("ActivateWithoutOldNodes", FLOOR, floor=FLOOR)
 
     @step(5)
     def change_nodes(self):
@@ -369,13 +374,12 @@ class CatalogueLog(LogGenerator):
 
     def password(self) -> str:
         pair = f"{self.password_hash()} {self.password_hash('SCRAM-SHA-512')}"
-        return self.known({self.password_hash(): LEVEL_5, IMPORTED + base64(b"x" * 36): LEVEL_7, pair: LEVEL_9})
+        return self.pick(self.password_hash(), IMPORTED + base64(b"x" * 36), pair)
 
     @step(4)
     def put_user(self):
         name = self.pick(*USERS)
-        other_tags = ["monitoring", "impersonator"] if self.level >= LEVEL_7 else []
-        tags = self.some_of([*other_tags, "administrator"], 3)
+        tags = self.some_of(["monitoring", "impersonator", "administrator"], 3)
         mechanism = self.pick("SCRAM-SHA-256", "SCRAM-SHA-512")
         return self.pick(
             self.command("PutUser", name, self.password_hash(), self.chance(), tags),

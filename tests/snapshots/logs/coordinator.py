@@ -10,7 +10,6 @@ import cbor2
 from cluster.consumer_groups import commands as native
 from cluster.consumer_groups.kafka import classic_commands as classic
 from cluster.consumer_groups.kafka.consumer_protocol import Heartbeat, encode_heartbeat
-from cluster.model.features import LEVEL_7
 from cluster.transactions import commands as transactions
 from node.coordinator import group_coordinator, offsets
 from node.coordinator.command_levels import coordinator_level
@@ -62,7 +61,7 @@ class CoordinatorLog(LogGenerator):
     def proposals(self, command) -> Iterator[Proposal]:
         payload = ENCODERS[type(command)](command)
         self.label = type(command).__name__ if self.chance(0.8) else f"family {payload[0]}"
-        prefix = group_coordinator.LEVEL_7_PREFIX if self.level >= LEVEL_7 and self.chance(0.8) else b""
+        prefix = group_coordinator.LEVEL_7_PREFIX if self.chance(0.8) else b""
         yield Proposal(KIND_COMMANDS, 0, 0, prefix + payload)
 
     def topics(self) -> list[tuple[int, int]]:

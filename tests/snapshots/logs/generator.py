@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from random import Random
 
 from cluster.model.features import FEATURES
@@ -32,7 +32,7 @@ class LogGenerator:
     """A subclass has steps, `proposals`, which turns a step's result into entries, and their `level_of`."""
 
     def __init__(self, state, seed: int, level: int = FEATURES) -> None:
-        """The log has only what a cluster of the feature level `level` can write."""
+        """The log has only what a cluster of the feature level `level`, at least FLOOR, can hold."""
         self.level = level
         self.state = state
         self.random = Random(seed)
@@ -73,10 +73,6 @@ class LogGenerator:
         if not options:
             raise Skip
         return self.random.choice(options)
-
-    def known(self, levels: Mapping):
-        """Choose among the options whose feature level the cluster has."""
-        return self.one_of(option for option, level in levels.items() if level <= self.level)
 
     def some_of(self, options: Iterable, most: int = 2) -> list:
         options = list(options)

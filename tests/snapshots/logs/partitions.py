@@ -7,7 +7,7 @@ from inspect import Parameter, signature
 
 import cbor2
 
-from cluster.model.features import LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_11
+from cluster.model.features import LEVEL_11
 from cluster.transactions.serials import epoch_of, serial_of
 from node.delivery.record_state import LEASED, READY, Blame
 from node.partition.entry_levels import entry_level
@@ -24,12 +24,8 @@ from replication.machine.interface import Proposal
 from tests.snapshots.logs.generator import LogGenerator, step
 
 CONNECTIONS = ("1.1.1", "1.1.2", "1.2.1", "2.1.1")
-CONSUMERS = {
-    **dict.fromkeys(CONNECTIONS, LEVEL_5),
-    **dict.fromkeys(("pull.a", "pull.counted:a", "node.2.1.a"), LEVEL_6),
-    **dict.fromkeys(("sqs.a", "sqs.b", "share.a"), LEVEL_7),
-}
-"""Each kind of lease owner, with its feature level."""
+CONSUMERS = (*CONNECTIONS, "pull.a", "pull.counted:a", "node.2.1.a", "sqs.a", "sqs.b", "share.a")
+"""Each kind of lease owner."""
 EXPORTED_ENTRIES = 60
 
 
@@ -103,7 +99,7 @@ class PartitionLog(LogGenerator):
         return name, [[record.lease_id, *self.span(first, last + 1, 3)] for first, last, record in chosen]
 
     def loss_and_budget(self) -> list[object]:
-        blame = self.known({**dict.fromkeys(Blame, LEVEL_6), Blame.CANCELLED: LEVEL_7, Blame.ALL: LEVEL_5})
+        blame = self.one_of(Blame)
         seen = self.pick([], [], [self.number(0, 400) * entries.LEASE_POSITIONS, self.number(0, 50)])
         budget = self.pick(1, 2, 100)
         return [budget] if self.chance(0.2) else [[int(blame), *seen], budget]
@@ -164,13 +160,13 @@ class PartitionLog(LogGenerator):
         name = self.subscription()
         options = self.pick([], [self.chance(), self.chance()])
         lease_ms = self.pick(50, 1_000, 30_000, 1 << 40)
-        return leases.lease(name, self.known(CONSUMERS), lease_ms, self.leasable_ranges(name), *options)
+        return leases.lease(name, self.one_of(CONSUMERS), lease_ms, self.leasable_ranges(name), *options)
 
     @step(2)
     def claim(self):
         ranges = self.pick([], [self.stored_span()])
         options = [self.pick(0, 100), self.number(1, 5), self.chance()]
-        return leases.claim_idle(self.subscription(), self.known(CONSUMERS), 1_000, ranges, *options)
+        return leases.claim_idle(self.subscription(), self.one_of(CONSUMERS), 1_000, ranges, *options)
 
     @step(14)
     def settle(self):
@@ -216,7 +212,7 @@ class PartitionLog(LogGenerator):
     def begin_transaction(self):
         producer = self.number(100, 103)
         self.requests += 1
-        serial = serial_of(self.requests, self.known({0: LEVEL_5, 1: LEVEL_6}))
+        serial = serial_of(self.requests, self.pick(0, 1))
         arguments = producer, serial, self.now_ms + self.pick(-1, 9_000)
         return self.pick(
             transactions.begin(*arguments),
@@ -275,9 +271,9 @@ class PartitionLog(LogGenerator):
         return source.snapshot(), source.next_offset
 
     def _import(self, snapshot: bytes, end: int):
-        is_standby = self.level >= LEVEL_8 and self.chance()
+        is_standby = self.chance()
         yield imports.begin(f"export-{self.number(1, 9)}", 0 if is_standby else len(snapshot))
-        if self.level >= LEVEL_9 and self.chance():
+        if self.chance():
             yield imports.set_origin(["archive", self.number(1, 9), self.now_ms, ""])
         if end:
             yield Proposal(entries.KIND_BATCH, 0, end, b"")  # an import notes only the offsets of its batches

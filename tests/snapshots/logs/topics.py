@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import msgpack
 
-from cluster.model.features import LEVEL_9, LEVEL_11
+from cluster.model.features import LEVEL_11
 from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import DeliveryRules
 from node.records.redis.stream_ids import Stamp, Trim, implicit_id
@@ -162,10 +162,9 @@ class TopicLog(PartitionLog):
     def add_entries(self):
         count = self.number(1, 4)
         first_id = id_at(self.state.next_offset)
-        predecessor = [1] if self.level >= LEVEL_9 else []
         stamp = Stamp(
             runs=[[first_id, count]],
-            request=self.pick([], [*self.request(), *predecessor], self.request()),
+            request=self.pick([], [*self.request(), 1], self.request()),
             trims=self.pick([], [], [(count, Trim(self.number(3, 30)))]),
             tokens=self.pick([], [(self.pick(*READERS), b"%d" % self.number(1, 5), first_id)]),
         )

@@ -4,7 +4,7 @@ The state machine does not know the IDs of stored entries, so the leader looks t
 pairs. A result is [Status, value]. An operation that fails has changed no cursor and no pending entry. A group's
 *cursor* is its `last_id`, the ID of the last entry that it has delivered. A *live* entry has not been deleted.
 
-`apply` takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+`apply` takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ _LEVELS: dict[int, int] = {}
 _KINDS: dict[int, Kind] = {}
 
 
-def _operation(number: Operation, since: int, **rules: Rule) -> Callable[[F], F]:
+def _operation(number: Operation, since: int = PLAIN, **rules: Rule) -> Callable[[F], F]:
     """Register an operation's handler, and declare its feature levels as `@command` does."""
 
     def register(handler: F) -> F:
@@ -140,14 +140,7 @@ def _operation(number: Operation, since: int, **rules: Rule) -> Callable[[F], F]
 
 @command(
     225,
-    since=6,
-    arguments={
-        "operation": OneOf(_LEVELS),
-        "name": PLAIN,
-        "arguments": FieldsOf("operation", Kinds(_KINDS)),
-        "limits": 7,
-        "keeps_order": 9,
-    },
+    arguments={"operation": OneOf(_LEVELS), "name": PLAIN, "arguments": FieldsOf("operation", Kinds(_KINDS))},
     cost=ENTRY_RANGES_MAX // 10,
 )
 def apply(
@@ -195,7 +188,7 @@ def operate(
         return [refused.status, None]
 
 
-@_operation(Operation.CREATE, since=6)
+@_operation(Operation.CREATE)
 def create(call: _Call, last_id: int | None, entries_read: int | None) -> bool:
     """Create a group, with its cursor set as in `set_id`. Return False if the group exists."""
     groups = call.state.stream_groups.groups
@@ -208,7 +201,7 @@ def create(call: _Call, last_id: int | None, entries_read: int | None) -> bool:
     return True
 
 
-@_operation(Operation.SET_ID, since=6)
+@_operation(Operation.SET_ID)
 def set_id(call: _Call, last_id: int | None, entries_read: int | None) -> None:
     """Move the cursor, to the end of the stream for None. Pending entries stay."""
     group = call.group
@@ -218,13 +211,13 @@ def set_id(call: _Call, last_id: int | None, entries_read: int | None) -> None:
     call.wake_readers()
 
 
-@_operation(Operation.DESTROY, since=6)
+@_operation(Operation.DESTROY)
 def destroy(call: _Call) -> bool:
     call.wake_readers()
     return call.state.stream_groups.groups.pop(call.group_name, None) is not None
 
 
-@_operation(Operation.CREATE_CONSUMER, since=6, consumer=PLAIN)
+@_operation(Operation.CREATE_CONSUMER, consumer=PLAIN)
 def create_consumer(call: _Call, consumer: bytes) -> bool:
     if consumer in call.group.consumers:
         return False
@@ -232,7 +225,7 @@ def create_consumer(call: _Call, consumer: bytes) -> bool:
     return True
 
 
-@_operation(Operation.DELETE_CONSUMER, since=6, consumer=PLAIN)
+@_operation(Operation.DELETE_CONSUMER, consumer=PLAIN)
 def delete_consumer(call: _Call, consumer: bytes) -> list[int]:
     """Discard a chunk of a consumer's pending entries, and delete it if none is left. Return [discarded, left]."""
     group = call.group
@@ -258,7 +251,7 @@ def claimable(state: State, group: StreamGroup, until_ms: int) -> Iterator[int]:
             yield entry_id
 
 
-@_operation(Operation.READ, since=6, consumer=PLAIN, new=PLAIN)
+@_operation(Operation.READ, consumer=PLAIN, new=PLAIN)
 def read(
     call: _Call, consumer: bytes, count: int, no_ack: bool, min_idle_ms: int | None, after_id: int, new: Pairs
 ) -> list[list[int]]:
@@ -306,7 +299,7 @@ def read(
     return rows
 
 
-@_operation(Operation.READ_HISTORY, since=6, consumer=PLAIN)
+@_operation(Operation.READ_HISTORY, consumer=PLAIN)
 def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pairs:
     """Deliver a consumer's own pending entries again. Deleted entries are listed but not counted as delivered."""
     pending = call.group.pending
@@ -320,7 +313,7 @@ def read_history(call: _Call, consumer: bytes, count: int, after_id: int) -> Pai
     return rows
 
 
-@_operation(Operation.ACK, since=6)
+@_operation(Operation.ACK)
 def ack(call: _Call, ids: Sequence[int]) -> int:
     """Remove entries from the pending list, and return how many were in it."""
     pending = call.group.pending
@@ -331,7 +324,7 @@ def ack(call: _Call, ids: Sequence[int]) -> int:
     return acked
 
 
-@_operation(Operation.CLAIM, since=6, consumer=PLAIN, forced=PLAIN)
+@_operation(Operation.CLAIM, consumer=PLAIN, forced=PLAIN)
 def claim(
     call: _Call,
     ids: Sequence[int],
@@ -378,7 +371,7 @@ def claim(
     return rows
 
 
-@_operation(Operation.AUTO_CLAIM, since=6, consumer=PLAIN)
+@_operation(Operation.AUTO_CLAIM, consumer=PLAIN)
 def auto_claim(
     call: _Call, consumer: bytes, min_idle_ms: int, first_id: int, count: int, counts_delivery: bool
 ) -> list[Any]:
@@ -409,7 +402,7 @@ def auto_claim(
     return [claimed, dropped, next_id]
 
 
-@_operation(Operation.NACK, since=6, forced=PLAIN)
+@_operation(Operation.NACK, forced=PLAIN)
 def nack(call: _Call, ids: Sequence[int], deliveries: int | None, uncounts: bool, forced: Pairs) -> int:
     """Take entries from their consumers and make them claimable at once. Return how many.
 

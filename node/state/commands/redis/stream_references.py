@@ -8,7 +8,7 @@ Rule: with ACKED, no referenced entry is removed. A trim skips the pending entri
 leader chooses an `end` up to which all groups have read. If a group is behind that point when the command is
 applied, because it is new or was moved back, the trim stops.
 
-Each handler takes (state, lease id, log time, *arguments), and `since` is its feature level; see declaration.py.
+Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class TrimStep(NamedTuple):
     """Where the next step begins, or None if this is the last."""
 
 
-@command(240, since=6, arguments={"ref": Record(References), "group": PLAIN, "entries": PLAIN})
+@command(240, arguments={"ref": Record(References), "group": PLAIN, "entries": PLAIN})
 def delete(
     state: State, _: int, now_ms: int, request: Sequence[int], ref: int, group: bytes | None, entries: list[Any], /
 ) -> list[int] | None:
@@ -201,7 +201,7 @@ def plan_trim(state: State, trim: Trim, position: TrimPosition, end: int) -> Tri
     return TrimStep(ranges, pending, following)
 
 
-@command(241, since=6, arguments={"fields": Record(Trim)})
+@command(241, arguments={"fields": Record(Trim)})
 def trim(
     state: State, _: int, now_ms: int, fields: list[Any], position: Sequence[int], end: int, read_id: int, /
 ) -> tuple[int, TrimPosition | None]:
@@ -233,7 +233,7 @@ def trim_step(state: State, rule: Trim, position: TrimPosition, end: int) -> tup
         new_start = last_removed + 1
     state.trim(new_start)
     gaps = [(first, last) for first, last in ranges if first >= state.start_offset]
-    if gaps and not state.compaction.is_full:  # before feature level 7, the number of gaps is limited
+    if gaps and not state.compaction.is_full:  # Replay only: logs from below level 7 limit the gaps
         state.compaction.add_gaps(gaps)
 
     for offset in live_pending:
