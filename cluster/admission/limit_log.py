@@ -19,7 +19,6 @@ CAUSE_CHARACTERS = 300
 _BACKPRESSURE = frozenset(get_args(Reason))
 _NAMES = {
     "asks": "peer_requests",
-    "backup": "exports",
     "dead-letters": "pending_dead_letters",
     "inspection": "batch_validations",
     "lane": "ordered_publishes",
