@@ -300,10 +300,9 @@ def test_subscription_create_consume_seek_and_delete(plait: CommandLine) -> None
     assert "deleted" in plait.run("subscription", "delete", "orders.log", "europe")
     assert "[not_found]" in plait.run("subscription", "seek", "orders.log", "europe", "end", code=1)
     assert "--subscription" in plait.run("consume", "orders.log", "--shared", code=2)
-    for flag in ("ephemeral", "passing"):
-        shared = ("--subscription", flag, "--shared", f"--{flag}")
-        assert plait.run("consume", "orders.log", *shared, "--max", "1") == "a\n"
-        assert flag not in plait.run("subscription", "list", "orders.log")
+    shared = ("--subscription", "ephemeral", "--shared", "--ephemeral")
+    assert plait.run("consume", "orders.log", *shared, "--max", "1") == "a\n"
+    assert "ephemeral" not in plait.run("subscription", "list", "orders.log")
 
 
 def test_active_group_is_listed_and_described(plait: CommandLine) -> None:

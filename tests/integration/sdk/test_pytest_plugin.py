@@ -89,7 +89,7 @@ def test_importing_plait_does_not_load_the_plugin() -> None:
     found = subprocess.run(
         [sys.executable, "-c", program], env=environment(), capture_output=True, text=True, check=True
     )
-    assert found.stdout.strip() == "['plait.moved_modules', 'plait.version']"
+    assert found.stdout.strip() == "['plait.version']"
     assert plait.__version__
 
 
