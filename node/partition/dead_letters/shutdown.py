@@ -33,9 +33,8 @@ async def shut_down_queue(queue: Topic, submit: Callable[[int, list[Any]], Promi
         if not is_expired:
             raise Unavailable(f"{queue.name} still has consumers; try again")
         await submit(group, lease_expiry.due()).wait()  # processes the TTLs that have ended
-        includes_leased = False
         resume_at = 0
         is_done = False
         while not is_done:  # each step discards some messages, and returns the offset at which to go on
-            step = queues.purge_step(QUEUE_SUBSCRIPTION, resume_at, HIGHEST_OFFSET, includes_leased, DELETED)
+            step = queues.purge_step(QUEUE_SUBSCRIPTION, resume_at, HIGHEST_OFFSET, leased=False, reason=DELETED)
             _, resume_at, is_done = await submit(group, step).wait()

@@ -85,6 +85,5 @@ class QueueRetention:
                     self._purge(resume_at, before)
 
         self._is_purging = True
-        includes_leased = True
-        step = queues.purge_step(QUEUE_SUBSCRIPTION, first, before, includes_leased, RETENTION)
+        step = queues.purge_step(QUEUE_SUBSCRIPTION, first, before, leased=True, reason=RETENTION)
         self._proposals.add(step, on_step)
