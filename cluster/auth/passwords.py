@@ -32,7 +32,6 @@ from plait.wire.passwords import (
     parse_imported,
     spellings,
     split_pair,
-    with_one_spelling,
 )
 
 HASH_CHARACTERS_MAX = 256
@@ -125,7 +124,8 @@ def is_scram(password_hash: str) -> bool:
 
 
 def has_two_spellings(password_hash: str) -> bool:
-    return with_one_spelling(password_hash) != password_hash
+    spellings = password_hash.split("$")[2:]  # after the mechanism and `iterations:salt`
+    return len(spellings) > 1
 
 
 def completed_hash(password: str, stored: str, salt: bytes) -> str:

@@ -141,15 +141,7 @@ def is_exclusive(topic: Topic) -> bool:
 def _topic_entry(topic: Topic, owner: str) -> TopicEntry:
     kind = QueueEntry if topic.kind == "queue" else TopicEntry
     settings = without_newest_defaults(settings_to_mapping(topic.declared))
-    entry = kind(topic.name, settings, topic.topic_id, owner or UNSET)
-    dead_letter_settings = ("dead_letter", "dead_letter_exchange", "dead_letter_routing_key")
-    # `topic.declared` lacks what policies have set, which `overlay.sources` lists. If a policy has set any of the
-    # dead-letter settings, save the values in effect too.
-    if isinstance(entry, QueueEntry) and topic.overlay:
-        set_by_policy = topic.overlay.sources.keys() & dead_letter_settings
-        if set_by_policy:
-            entry.policy_dead_letter = {name: getattr(topic.settings, name) for name in dead_letter_settings}
-    return entry
+    return kind(topic.name, settings, topic.topic_id, owner or UNSET)
 
 
 def _account_entries(catalogue: Catalogue) -> Iterator[Entry]:

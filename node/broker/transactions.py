@@ -191,8 +191,7 @@ class BrokerTransactions(BrokerService):
 
         A `serial` orders one producer's transactions. For Plait's own clients it is the producer's epoch.
         """
-        has_level_7 = True  # it selects the current limits
-        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, has_level_7))
+        return TransactionalCommandRpc(transactions.begin(producer_id, serial, until_ms, has_level_7=True))
 
     async def _join_and_open(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]

@@ -1,7 +1,7 @@
 """Forwards commands and linearizable reads to the leader of the catalogue.
 
 A peer message has a *head*, which is a list of its tag (if any) and fields, and may have a binary payload. The
-payload of the responses to a command and to a read is the leader's applied index. Older releases ignore it.
+payload of the responses to a command and to a read is the leader's applied index.
 """
 
 from __future__ import annotations

@@ -22,7 +22,6 @@ from replication.runtime.peer_messages import Message, acknowledged
 from replication.runtime.promise import Promise, all_of, resolved
 
 CHANNEL = "catalogue-term"
-"""Peer channel. Needs feature level 9."""
 TIMEOUT_MS = 500
 
 

@@ -39,10 +39,7 @@ class DiskReport(Message):
 
 
 class HungDiskReport(DiskReport):
-    """Also says that the sender has withdrawn from replication.
-
-    Older nodes refuse it, and elect other leaders after their usual timeouts.
-    """
+    """Also says that the sender has withdrawn from replication."""
 
     state: Literal["withdrawn"]
 

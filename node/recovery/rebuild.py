@@ -305,7 +305,7 @@ class Recovery:
 
     async def _adopt_strings(self, source: SurvivingLog) -> None:
         """Create the internal topic of the Redis strings, which the catalogue lacks, and give it this log."""
-        self._catalogue.features_used = max(self._catalogue.features_used, LEVEL_7)
+        self._catalogue.features_used = max(self._catalogue.features_used, LEVEL_7)  # MoveStrings needs it
         self._apply(MoveStrings(is_done=False, avoid=[]))
         topic = self._catalogue.topic(STRINGS_TOPIC)
         assert topic is not None, "the topic was just created"

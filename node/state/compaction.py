@@ -51,7 +51,7 @@ class CompactionState:
         self.removed_records = 0
         """The number of records in all gaps."""
         self.is_unlimited = False
-        """Whether a LEVEL_7 command has lifted GAPS_MAX and allowed the paged snapshot format."""
+        """Whether a command has lifted GAPS_MAX and allowed the paged snapshot format."""
         self.end = 0
         """The offset after the last record that compaction removed, or 0 if it removed none."""
         self._gaps = _NO_GAPS

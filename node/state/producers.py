@@ -29,7 +29,7 @@ REMEMBERED_BATCHES = 5
 PRODUCERS_MAX = 10_000
 """Maximum producers remembered per partition. The least recently active is evicted first."""
 RETRYING_PRODUCERS_MAX = 100_000
-"""From feature level 7 on, the table grows up to this size before it evicts a producer that may still retry."""
+"""The table grows up to this size before it evicts a producer that may still retry."""
 RETRY_MS = 15 * 60_000
 """How long a producer may still retry a batch. Kafka's delivery.timeout.ms is 2 minutes by default."""
 PRODUCER_IDLE_MS_MAX = 24 * 3600 * 1000

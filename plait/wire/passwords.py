@@ -95,12 +95,6 @@ def hash_spellings(forms: list[bytes], salt: bytes, iterations: int, mechanism: 
     return f"{mechanism}${iterations}:{b64encode(salt).decode()}${encoded.decode()}"
 
 
-def with_one_spelling(password_hash: str) -> str:
-    """Drop the keys of the second spelling, which nodes below feature level 8 cannot read."""
-    # Keep the mechanism, `iterations:salt` and the first `StoredKey:ServerKey`.
-    return "$".join(password_hash.split("$")[:3])
-
-
 def import_hash(algorithm: str, encoded: str) -> str:
     """Return the stored form of RabbitMQ's `hashing_algorithm` and `password_hash`. Raises BadRequest.
 

@@ -67,7 +67,7 @@ ARGUMENTS = (*_CHOICES, *_INTEGERS, *_TEXTS, *_BOOLEANS)
 _EXTENSIONS = {"x-fair-by": "fair_by", "x-strict-priorities": "strict_priorities"}
 """Maps Plait's own arguments to their settings.
 
-Such a setting is left out unless its argument is given, because a cluster accepts it only from feature level 9 on.
+Such a setting is left out unless its argument is given.
 """
 _GROUP_SIZE_OF = {"quorum": "x-quorum-initial-group-size", "stream": "x-initial-cluster-size"}
 """By queue type, the argument that gives the number of replicas."""

@@ -44,7 +44,7 @@ from replication.machine.time_slice import TimeSlice
 from replication.runtime.promise import Promise, resolved
 
 STORED_PER_COMMAND = 500
-EXPORT_NAMES = 1_000
+SCANNED_NAMES = 1_000
 
 
 class StringService(BrokerService):
@@ -118,7 +118,7 @@ class StringService(BrokerService):
         prefix = string_prefix(namespace)
         cursor = 0
         while True:
-            cursor, scanned = await self.scan(cursor, EXPORT_NAMES)
+            cursor, scanned = await self.scan(cursor, SCANNED_NAMES)
             names = [name for name in scanned if name.startswith(prefix)]
             if names and not force:
                 raise InUse(f"namespace {namespace!r} was not deleted: it has Redis strings; pass --force")
@@ -129,12 +129,12 @@ class StringService(BrokerService):
 
     async def first_page(self) -> dict[str, Value]:
         """Read some strings by name, so that a restore can tell that the cluster is not empty."""
-        _, scanned = await self.scan(0, EXPORT_NAMES)
-        names = await self._fitting_in_page(scanned[:NAMES_MAX])
-        outcome = await self._run_one(Operation("get", names))
-        if outcome.refusal:  # the values have grown meanwhile
-            return {}
-        return {name: value for name, value in zip(names, outcome.values, strict=True) if value}
+        while True:
+            _, scanned = await self.scan(0, SCANNED_NAMES)
+            names = await self._fitting_in_page(scanned[:NAMES_MAX])
+            outcome = await self._run_one(Operation("get", names))
+            if not outcome.refusal:  # otherwise the values have grown meanwhile
+                return {name: value for name, value in zip(names, outcome.values, strict=True) if value}
 
     async def _fitting_in_page(self, names: list[str]) -> list[str]:
         """Return the first names whose values fit in PAGE_BYTES together, and at least one."""

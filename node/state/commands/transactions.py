@@ -23,7 +23,6 @@ def begin(
     serial: int,
     until_ms: int,
     has_level_7: bool = False,
-    /,
 ) -> PlaitError | None:
     """Open a transaction, unless `until_ms` has passed.
 

@@ -102,10 +102,7 @@ class TopicEntry(_Entry, tag="topic"):
 
 class QueueEntry(TopicEntry, tag="queue"):
     policy_dead_letter: dict[str, str | None] | msgspec.UnsetType = msgspec.UNSET
-    """The dead-letter settings in effect, if a policy determines one of them.
-
-    A restore does not apply them. A backup uses them to decide in which order it copies the queues.
-    """
+    """Only backups of 0.5.0 and older have it. A restore ignores it."""
 
 
 class PolicyEntry(_Entry, tag="policy"):

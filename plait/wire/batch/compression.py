@@ -63,17 +63,6 @@ def decompress_chunks(codec: str, data: Buffer, max_bytes: int) -> Iterator[byte
         yield chunk
 
 
-def zstd_window_bytes(data: Buffer) -> int:
-    """Return the window that zstd data needs, or 0 if it declares its size or is damaged."""
-    import zstandard
-
-    try:
-        frame = zstandard.get_frame_parameters(bytes(data[:18]))  # the longest frame header
-    except zstandard.ZstdError:
-        return 0
-    return frame.window_size if frame.content_size == zstandard.CONTENTSIZE_UNKNOWN else 0
-
-
 def _too_large(max_bytes: int) -> BatchInvalid:
     return BatchInvalid(
         f"decompressed, the batch has over {max_bytes} bytes, which is the limit; send smaller ones"

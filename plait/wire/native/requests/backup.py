@@ -8,7 +8,7 @@ import re
 from plait.wire.native.declaration import Request, request
 
 STRINGS_TOPIC = "plait.strings"
-"""The internal topic whose one Raft group stores Redis strings from feature level 7."""
+"""The internal topic whose one Raft group stores Redis strings."""
 MARKER_PREFIX = "restore-in-progress-"
 """While a backup is being restored, a marker topic exists whose name is this prefix and the id of the backup."""
 _MARKER = re.compile(MARKER_PREFIX + "[0-9a-f]{16}")
