@@ -15,8 +15,8 @@ from urllib.parse import quote
 
 import pytest
 
+from plait.common import broker_process
 from plait.config.data_directory import TESTING_LOGS_VARIABLE
-from plait.testing import broker_process
 
 POLL_S = 0.005
 LISTENERS = ("native", "http", "amqp", "kafka", "sqs", "redis", "rabbitmq_api")

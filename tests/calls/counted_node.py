@@ -11,7 +11,7 @@ from collections import Counter
 from pathlib import Path
 
 from plait.cli.main import main
-from plait.testing.broker_process import BrokerProcess
+from plait.common.broker_process import BrokerProcess
 
 REPORT = signal.SIGUSR2
 TIMEOUT_S = 600

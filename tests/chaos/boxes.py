@@ -17,8 +17,8 @@ from pathlib import Path
 
 import trio
 
+from plait.common.broker_process import environment
 from plait.common.child_process import kill_and_reap
-from plait.testing.broker_process import environment
 from tests.chaos.clocks.sitecustomize import OFFSET
 from tests.chaos.disks import Disk
 from tests.integration.clusters import free_port

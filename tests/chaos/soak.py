@@ -22,8 +22,8 @@ from statistics import median
 import trio
 
 from plait import Client, Leased, LeaseLost, OutcomeUnknown, Queue, Topic, connect
+from plait.common.broker_process import BrokerProcess
 from plait.common.progress import Progress
-from plait.testing.broker_process import BrokerProcess
 from tests.integration.clusters import free_port
 
 TOPIC_PRODUCERS = 2

@@ -12,7 +12,7 @@ from scramp import ScramClient
 
 import plait
 from plait.client.network import login
-from plait.testing.broker_process import BrokerFailed, BrokerProcess
+from plait.common.broker_process import BrokerFailed, BrokerProcess
 from plait.wire.native import responses
 from plait.wire.native.frames import FrameReader, encode_frame
 from plait.wire.native.requests import core, users

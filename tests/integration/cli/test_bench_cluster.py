@@ -14,8 +14,8 @@ import pytest
 
 from plait.cli.main import main
 from plait.common import exit_codes
+from plait.common.broker_process import BrokerProcess
 from plait.testing import process as plugin
-from plait.testing.broker_process import BrokerProcess
 from tests.sampling import sampled
 
 SIZES = {

@@ -16,7 +16,7 @@ import pytest
 
 from plait.blocking import connect
 from plait.cli import app
-from plait.testing.broker_process import BrokerProcess
+from plait.common.broker_process import BrokerProcess
 from plait.wire.errors import TransactionAborted
 from tests.integration.cli.command_line import COMMAND_S, ROOT, CommandLine, environment
 from tests.sampling import sampled

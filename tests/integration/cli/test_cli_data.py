@@ -16,8 +16,8 @@ import pytest
 
 from plait.blocking import connect
 from plait.cli.common.output import print_json, print_table
+from plait.common.broker_process import BrokerProcess
 from plait.common.exit_codes import print_error
-from plait.testing.broker_process import BrokerProcess
 from tests.integration.cli.command_line import COMMAND_S, CommandLine, environment
 
 TEXT = "[/b]:cat:\x1b[2J\n\x9b\u202eé"

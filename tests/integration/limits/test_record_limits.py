@@ -12,7 +12,7 @@ import plait
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_HEADERS_MAX, check_batch
 from plait.client.publishing.accumulator import Compression
-from plait.testing.broker_process import BrokerProcess
+from plait.common.broker_process import BrokerProcess
 from plait.wire.batch import (
     CODECS,
     HEADER_BYTES,

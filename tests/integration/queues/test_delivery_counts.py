@@ -15,8 +15,8 @@ import pytest
 
 import plait
 from plait.client.queues.browse import Browsable
+from plait.common.broker_process import BrokerProcess
 from plait.pytest_plugin import PlaitBroker
-from plait.testing.broker_process import BrokerProcess
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.virtual_time import in_virtual_time
 from tests.sampling import sampled

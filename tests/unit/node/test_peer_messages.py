@@ -182,7 +182,7 @@ TRANSCRIBED = [
         announcements.Announce(
             addresses=[("kafka", "h", 1)], leaderships=[(2, 3)], wants_everything=True, is_starting=False
         ),
-        [[["kafka", "h", 1]], [[2, 3]], True, False],
+        [[["kafka", "h", 1]], [[2, 3]], True, False, [], []],
     ),
     (controlled_shutdown.AnnounceShutdown(), []),
     (disk_alarms.HungDiskReport(level="low", state="withdrawn"), ["low", "withdrawn"]),

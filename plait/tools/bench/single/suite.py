@@ -12,9 +12,9 @@ from statistics import median
 
 import msgspec
 
+from plait.common.broker_process import BrokerProcess
 from plait.common.child_process import kill_and_reap
 from plait.common.progress import Progress
-from plait.testing.broker_process import BrokerProcess
 from plait.tools.bench.harness.process_usage import memory_bytes
 from plait.tools.bench.harness.results import Measurement
 from plait.tools.bench.single.load import Job, Result
