@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 import pytest
 
-from plait.common import broker_process
+from plait import broker_process
 from plait.config.data_directory import TESTING_LOGS_VARIABLE
 
 POLL_S = 0.005

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.calls.counted_node import count_calls, take_calls
 from tests.integration.clusters import free_port
 

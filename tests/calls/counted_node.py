@@ -10,8 +10,8 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from plait.broker_process import BrokerProcess
 from plait.cli.main import main
-from plait.common.broker_process import BrokerProcess
 
 REPORT = signal.SIGUSR2
 TIMEOUT_S = 600

@@ -19,7 +19,7 @@ import trio
 
 import plait
 import plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.chaos.boxes import children
 from tests.chaos.faults import DOWN_S_MAX, Kind
 from tests.chaos.reservations import NotNow

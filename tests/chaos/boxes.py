@@ -17,7 +17,7 @@ from pathlib import Path
 
 import trio
 
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from plait.common.child_process import kill_and_reap
 from tests.chaos.clocks.sitecustomize import OFFSET
 from tests.chaos.disks import Disk

@@ -22,7 +22,7 @@ from statistics import median
 import trio
 
 from plait import Client, Leased, LeaseLost, OutcomeUnknown, Queue, Topic, connect
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.common.progress import Progress
 from tests.integration.clusters import free_port
 

@@ -13,7 +13,7 @@ from typing import Any
 import anyio
 
 import plait
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.clusters import free_port
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import trustme
 
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.brokers import READY_LIMIT_S
 
 

@@ -14,7 +14,7 @@ from tests.kubernetes.__main__ import in_kubernetes
 
 TRIAL = """
 import pathlib, sys, tempfile, plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 assert plait.__file__.startswith(sys.prefix) and plait.__version__ == sys.argv[1]
 with tempfile.TemporaryDirectory() as folder, BrokerProcess(pathlib.Path(folder), []) as broker:
     with plait.blocking.connect(broker.ready["native"]) as client:

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import trio
 
 from plait import connect
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.tools.mirror.cluster import PlaitCluster
 from plait.wire.mirror.operations import ReadGroups
 from tests.chaos.boxes import free_ports

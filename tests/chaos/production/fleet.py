@@ -13,7 +13,7 @@ import trio
 import yaml
 
 from node.raft_groups.kept_entries import MAY_BE_CONFIRMED
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from plait.common.exit_codes import UNREACHABLE
 from tests.chaos.boxes import Box, BoxFailed, until
 from tests.chaos.fleet import ASK_S, Fleet

@@ -13,7 +13,7 @@ from pathlib import Path
 import pika
 
 import plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 
 ROOT = Path(__file__).resolve().parents[3]
 WAIT_S = 30.0

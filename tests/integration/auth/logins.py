@@ -1,6 +1,6 @@
 """Passwords and a CLI runner for brokers that require logins."""
 
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from tests.integration.cli.command_line import run_cli
 
 SECRET = "s3cr3t"

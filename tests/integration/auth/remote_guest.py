@@ -18,7 +18,7 @@ from botocore.credentials import Credentials
 from confluent_kafka import KafkaError, Producer
 
 import plait
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.auth.logins import ADMIN, password_flags
 
 REMOTE = "192.0.2.1"

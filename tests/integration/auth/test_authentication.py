@@ -11,8 +11,8 @@ import trustme
 from scramp import ScramClient
 
 import plait
+from plait.broker_process import BrokerFailed, BrokerProcess
 from plait.client.network import login
-from plait.common.broker_process import BrokerFailed, BrokerProcess
 from plait.wire.native import responses
 from plait.wire.native.frames import FrameReader, encode_frame
 from plait.wire.native.requests import core, users

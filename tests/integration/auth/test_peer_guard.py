@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 import plait
-from plait.common.broker_process import BrokerFailed, BrokerProcess
+from plait.broker_process import BrokerFailed, BrokerProcess
 from tests.integration.amqp.broker import wait_until
 from tests.integration.auth.logins import ADMIN, password_flags
 from tests.integration.clusters import free_port

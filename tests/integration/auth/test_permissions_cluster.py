@@ -5,7 +5,7 @@ import trio
 
 import plait
 from cluster.model.account_commands import EnableAuthentication
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.wire.passwords import hash_password
 from tests.integration.auth.logins import ADMIN, cli, password_flags
 from tests.integration.clusters import WAIT_S, running_cluster

@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka import Producer
 
 import plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.auth.logins import ADMIN, CLUSTER_SECRET, password_flags
 from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import running_broker

@@ -7,7 +7,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from plait.common.broker_process import PLAIT
+from plait.broker_process import PLAIT
 
 ROOT = Path(__file__).resolve().parents[3]
 COMMAND_S = 60

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from plait.broker_process import BrokerProcess
 from plait.cli.main import main
 from plait.common import exit_codes
-from plait.common.broker_process import BrokerProcess
 from plait.testing import process as plugin
 from tests.sampling import sampled
 

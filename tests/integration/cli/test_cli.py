@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from plait.blocking import connect
+from plait.broker_process import BrokerProcess
 from plait.cli import app
-from plait.common.broker_process import BrokerProcess
 from plait.wire.errors import TransactionAborted
 from tests.integration.cli.command_line import COMMAND_S, ROOT, CommandLine, environment
 from tests.sampling import sampled

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from plait.blocking import connect
+from plait.broker_process import BrokerProcess
 from plait.cli.common.output import print_json, print_table
-from plait.common.broker_process import BrokerProcess
 from plait.common.exit_codes import print_error
 from tests.integration.cli.command_line import COMMAND_S, CommandLine, environment
 

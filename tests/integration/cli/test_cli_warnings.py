@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 
 import plait
 from plait.blocking import connect
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.cli.command_line import COMMAND_S, CommandLine, environment
 from tests.integration.nodes import running_node
 

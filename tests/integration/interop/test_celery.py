@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 import plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.clusters import free_port
 from tests.integration.interop import celery_app
 from tests.integration.interop.celery_shop import TIMEOUT_S, Shop

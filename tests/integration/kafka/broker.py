@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 import plait.blocking
-from plait.common.broker_process import BrokerFailed, BrokerProcess
+from plait.broker_process import BrokerFailed, BrokerProcess
 from tests.integration.amqp.broker import wait_until
 from tests.integration.clusters import free_port
 from tests.integration.kafka.raw import RawClient

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 import plait
-from plait.common.broker_process import PLAIT, BrokerProcess
+from plait.broker_process import PLAIT, BrokerProcess
 from plait.wire.addresses import split_address
 from plait.wire.native import responses
 from plait.wire.native.features import OPTION_HEARTBEAT

@@ -10,10 +10,10 @@ import pytest
 
 import plait
 from plait.blocking import connect
+from plait.broker_process import BrokerProcess
 from plait.cli.commands.publish import FilePublisher, InputFile
 from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules
-from plait.common.broker_process import BrokerProcess
 from tests.integration.cli.command_line import CommandLine
 
 LIMIT = {"max_record_bytes": 1_000}

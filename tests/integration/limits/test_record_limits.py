@@ -11,8 +11,8 @@ import pytest
 import plait
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
 from node.records.validation import INLINE_HEADERS_MAX, check_batch
+from plait.broker_process import BrokerProcess
 from plait.client.publishing.accumulator import Compression
-from plait.common.broker_process import BrokerProcess
 from plait.wire.batch import (
     CODECS,
     HEADER_BYTES,

@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from plait.common.broker_process import BrokerFailed, BrokerProcess
+from plait.broker_process import BrokerFailed, BrokerProcess
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers, page
 from tests.integration.clusters import free_port
 

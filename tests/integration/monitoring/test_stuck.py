@@ -11,7 +11,7 @@ from node.partition.redis.stream_group_reads import GroupRead
 from node.records.entries import KIND_COMMANDS
 from node.records.redis.stream_ids import Trim
 from node.rpc.redis.streams import TrimStreamRpc
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from replication.machine.interface import Proposal
 from tests.integration.cli.command_line import run_cli
 from tests.integration.clusters import WAIT_S, running_cluster, until

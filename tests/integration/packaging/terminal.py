@@ -26,7 +26,7 @@ from pathlib import Path
 
 import pytest
 
-from plait.common.broker_process import PLAIT, BrokerProcess
+from plait.broker_process import PLAIT, BrokerProcess
 from tests.integration.cli.command_line import COMMAND_S, environment
 from tests.integration.clusters import free_port
 

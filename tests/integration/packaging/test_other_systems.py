@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration import other_systems
 from tests.integration.brokers import page
 from tests.integration.sdk.pytest_plugin_helpers import CRASH, run_pytest, wait_until_gone

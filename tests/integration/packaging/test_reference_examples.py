@@ -13,7 +13,7 @@ from contextlib import ExitStack
 import pytest
 
 import plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration import other_systems
 from tests.integration.cli.command_line import ROOT, CommandLine
 from tests.integration.clusters import free_port

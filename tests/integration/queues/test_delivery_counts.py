@@ -14,8 +14,8 @@ import anyio
 import pytest
 
 import plait
+from plait.broker_process import BrokerProcess
 from plait.client.queues.browse import Browsable
-from plait.common.broker_process import BrokerProcess
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.virtual_time import in_virtual_time

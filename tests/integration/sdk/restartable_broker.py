@@ -7,7 +7,7 @@ from pathlib import Path
 
 import anyio
 
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.clusters import free_port
 
 READY_LIMIT_S = 20.0

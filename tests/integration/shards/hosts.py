@@ -7,7 +7,7 @@ import os
 import time
 
 import plait.blocking
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.chaos.boxes import children, is_running
 from tests.integration.brokers import page
 from tests.integration.clusters import WAIT_S, free_port

@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from tests.integration.cli.command_line import run_cli
 from tests.integration.clusters import WAIT_S
 from tests.integration.shards.hosts import until

@@ -14,7 +14,7 @@ from botocore.credentials import Credentials
 
 import plait
 from gateways.sqs.handlers import HANDLERS
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from tests.integration.auth.logins import ADMIN, CLUSTER_SECRET, password_flags
 from tests.integration.cli.command_line import run_cli
 from tests.integration.sqs.auth_helpers import client_of, code_of, new_user

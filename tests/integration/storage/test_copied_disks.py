@@ -16,7 +16,7 @@ import plait
 from node.metadata.emptied_node import MARKER
 from node.metadata.identity import read_identity
 from node.raft_groups.kept_entries import MAY_BE_CONFIRMED, WERE_CONFIRMED
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from replication.runtime.real import RealDisk
 from replication.storage.store import LOCK
 from tests.integration.brokers import READY_LIMIT_S, ended

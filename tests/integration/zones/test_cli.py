@@ -2,7 +2,7 @@
 
 import pytest
 
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from tests.integration.cli.command_line import CommandLine
 from tests.integration.clusters import free_port
 

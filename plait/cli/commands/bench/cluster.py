@@ -59,7 +59,7 @@ def cluster(
     sizes = sizes or SizeFlags()
     if min(astuple(sizes)) <= 0:
         return usage_error("sizes must be greater than 0")
-    from plait.common.broker_process import BrokerFailed
+    from plait.broker_process import BrokerFailed
     from plait.tools.bench.cluster.suite import ClusterSuite
     from plait.tools.bench.single.suite import LoadFailed
 

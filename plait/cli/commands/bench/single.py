@@ -9,12 +9,12 @@ from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
+from plait.broker_process import BrokerFailed
 from plait.cli.commands.bench.cluster import cluster
 from plait.cli.commands.bench.raft import raft
 from plait.cli.commands.bench.run import benchmark_run, sigterm_interrupts
 from plait.cli.common.session import usage_error
 from plait.common import exit_codes
-from plait.common.broker_process import BrokerFailed
 from plait.tools.bench.harness.results import Measurement
 from plait.tools.bench.single.suite import LoadFailed, Suite
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import randrange
 
 from plait import blocking
-from plait.common.broker_process import BrokerFailed, BrokerProcess
+from plait.broker_process import BrokerFailed, BrokerProcess
 from plait.tools.bench.harness.process_usage import cpu_seconds, memory_bytes
 
 SCRAPE_TIMEOUT_S = 30.0

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from plait.common.child_process import kill_and_reap
 from plait.tools.bench.cluster.plan import Job, JobResult, ProgressSample
 from plait.tools.bench.single.suite import LoadFailed

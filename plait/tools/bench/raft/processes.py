@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import trio
 
-from plait.common.broker_process import environment
+from plait.broker_process import environment
 from plait.tools.bench.harness.process_usage import memory_bytes
 from plait.tools.bench.raft.plan import NodeConfig, Request, Response
 

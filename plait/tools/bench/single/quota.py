@@ -18,7 +18,7 @@ import anyio
 
 import plait.blocking
 from plait import connect
-from plait.common.broker_process import BrokerFailed, BrokerProcess, environment
+from plait.broker_process import BrokerFailed, BrokerProcess, environment
 from plait.tools.bench.harness.results import Measurement
 from plait.tools.bench.single.load import values
 from plait.tools.bench.single.plan import TARGETS, WORKLOAD

@@ -12,7 +12,7 @@ from statistics import median
 
 import msgspec
 
-from plait.common.broker_process import BrokerProcess
+from plait.broker_process import BrokerProcess
 from plait.common.child_process import kill_and_reap
 from plait.common.progress import Progress
 from plait.tools.bench.harness.process_usage import memory_bytes

@@ -193,7 +193,7 @@ def environment(overrides: Mapping[str, str]) -> dict[str, str]:
     """
     dropped = ("PLAIT_", "PYTHONDONTWRITEBYTECODE")
     kept = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
-    root = str(Path(__file__).resolve().parents[2])  # lets the child import an uninstalled checkout
+    root = str(Path(__file__).resolve().parents[1])  # lets the child import an uninstalled checkout
     paths = [root]
     if kept.get("PYTHONPATH"):
         paths.append(kept["PYTHONPATH"])
