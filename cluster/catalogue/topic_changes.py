@@ -25,7 +25,7 @@ from cluster.model.commands import (
 from cluster.model.features import LEVEL_6, LEVEL_10, LEVEL_11
 from cluster.model.redis_key_commands import MoveStrings
 from cluster.model.spread_commands import is_spread
-from cluster.model.topic_settings import LATER_FOR_TOPICS, Kind, Settings, pinned_node, settings_from
+from cluster.model.topic_settings import Kind, Settings, level_for_kind, pinned_node, settings_from
 from cluster.placement.assignment import Assignment
 from cluster.placement.new_groups import NewGroups, place_new_groups
 from plait.wire.errors import InUse
@@ -133,8 +133,7 @@ def change(catalogue: Catalogue, command: ChangeTopic, needed: int) -> Topic:
 
 def _check_topic_levels(catalogue: Catalogue, kind: str, settings: Mapping[str, Any]) -> None:
     """Refuse, as older nodes do, a setting that queues have had for longer. The log's gate knows no kinds."""
-    if kind == "topic" and not LATER_FOR_TOPICS.keys().isdisjoint(settings):
-        catalogue.check_level(max(LATER_FOR_TOPICS[name] for name in settings if name in LATER_FOR_TOPICS))
+    catalogue.check_level(level_for_kind(kind, settings))
 
 
 def move_strings(catalogue: Catalogue, command: MoveStrings) -> Topic:

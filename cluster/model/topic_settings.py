@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import Field, dataclass, field, fields
 from difflib import get_close_matches
 from functools import cache
@@ -558,6 +558,12 @@ def setting_levels(settings: type) -> Keys:
     if settings is TopicSettings:  # a command's level cannot depend on the kind, so the catalogue checks these
         levels = {name: level for name, level in levels.items() if name not in LATER_FOR_TOPICS}
     return Keys(levels)
+
+
+def level_for_kind(kind: str, names: Iterable[str]) -> int:
+    """Return the feature level that these settings need only because they are a topic's."""
+    levels = [LATER_FOR_TOPICS[name] for name in names if kind == "topic" and name in LATER_FOR_TOPICS]
+    return max(levels, default=FIRST_FEATURE)
 
 
 def setting_level(setting: Field[Any]) -> Rule:

@@ -62,6 +62,8 @@ async def _refuse(stream: Stream, health: Health, slots: trio.Semaphore) -> None
 
 
 def _refusal(health: Health, client_host: str) -> Unavailable:
+    if below_floor := health.why_below_floor():
+        return Unavailable(below_floor)
     missing = health.missing_nodes()
     if not missing or health.peers is None:
         return Unavailable(f"this node is {health.stage}")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from cluster.catalogue.machine import Catalogue
 from cluster.model.commands import ActivateFeatures, Bootstrap, RegisterNode
-from cluster.model.features import FEATURES, FLOOR, FLOOR_RELEASE
+from cluster.model.features import FLOOR, FLOOR_RELEASE
 from replication.peers.peers import Peers
 
 LeadsToFloor = Bootstrap | RegisterNode | ActivateFeatures
@@ -31,5 +31,4 @@ def why_below_floor(catalogue: Catalogue) -> str:
     """Return why a cluster that an older release has created cannot serve yet, or ""."""
     if catalogue.features >= FLOOR or not catalogue.nodes_below(FLOOR):
         return ""
-    missing = ", ".join(catalogue.nodes_below(FEATURES))
-    return f"the cluster is at feature level {catalogue.features}, and waits for {missing}; {ADVICE}"
+    return f"the cluster has feature level {catalogue.features}, and this version needs {FLOOR}; {ADVICE}"

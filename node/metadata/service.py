@@ -50,6 +50,7 @@ from cluster.model.spread_commands import spread
 from cluster.model.topic_settings import (
     check_applicable,
     check_tiering,
+    level_for_kind,
     may_end_by_itself,
     settings_changed,
     settings_from,
@@ -229,6 +230,7 @@ class Metadata:
         declared = settings_from(kind, settings, record_limit_bytes)
         check_tiering(declared, self.has_archive)
         check_applicable(kind, settings)
+        await self.require_level(level_for_kind(kind, settings))
         fields = kind, name, _declarable(settings), self._clock.wall_ms(), self._nodes_to_avoid()
         command = CreateTopic(*fields)
         if is_local and self.catalogue.is_led_where_declared(name, declared):
@@ -271,6 +273,7 @@ class Metadata:
             changed = settings_changed(known.kind, known.declared, settings, record_limit_bytes)
             check_tiering(changed, self.has_archive, known.declared)
             check_applicable(known.kind, settings)
+            await self.require_level(level_for_kind(known.kind, settings))
         declared = _declarable(settings)
         now_ms = self._clock.wall_ms()
         if expected is None:

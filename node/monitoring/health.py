@@ -81,7 +81,7 @@ class Health:
             failures.append(copy_waits)
         if self.stage in (CONNECTING, REGISTERING):  # the status cannot show these until the node has joined
             failures += [f"{problem.cause}; {problem.fix}" for problem in self.setup.problems]
-            if self.metadata is not None and (below_floor := why_below_floor(self.metadata.catalogue)):
+            if below_floor := self.why_below_floor():
                 failures.append(below_floor)
             refusals = self.peers.refusals if self.peers is not None else {}
             failures += [f"no link to node {node}: {refusal}" for node, refusal in refusals.items()]
@@ -90,6 +90,9 @@ class Health:
         if self.stage == SERVING and self.catching_up:
             failures.append(self.catching_up)
         return failures
+
+    def why_below_floor(self) -> str:
+        return "" if self.metadata is None else why_below_floor(self.metadata.catalogue)
 
     def reasons_to_avoid(self) -> list[str]:
         """Return why clients would be served faster by another host. That is no reason to be unready."""

@@ -19,7 +19,7 @@ import plait
 import plait.blocking
 from cluster.catalogue.cluster_settings import COMPARE_INTERVAL_S_DEFAULT
 from plait.tools.bench.harness.process_usage import cpu_seconds
-from tests.compat.processes import CURRENT, Broker, Version, extract_release, wait_until
+from tests.compat.processes import CURRENT, Broker, Version, admitting_old_brokers, extract_release, wait_until
 from tests.compat.three_nodes import three_nodes
 
 LAST_RELEASE_WITHOUT_COMPARISONS = "b4a92729"
@@ -187,4 +187,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with admitting_old_brokers():
+        main()

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import plait.blocking
 from tests.compare.replicas import SETTLE_S, addresses, cluster_with, timings_during
-from tests.compat.processes import CURRENT, Broker, Version, extract_release
+from tests.compat.processes import CURRENT, Broker, Version, admitting_old_brokers, extract_release
 
 RELEASE_0_4 = "b4a92729"
 PUBLISH_PAUSE_S = 0.02
@@ -97,4 +97,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with admitting_old_brokers():
+        main()

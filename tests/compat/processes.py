@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
+from unittest.mock import patch
 
 RELEASES = ("bf10a36", "e57d41de", "8c70b11f", "e93e791d", "b4a92729", "c317a611")
 """The released commits, oldest first."""
@@ -76,6 +77,11 @@ CURRENT = Version(ROOT)
 def extract_release(folder: Path, commit: str) -> Version:
     extract_paths(folder, commit, "plait", "replication", "cluster", "node", "gateways")
     return Version(folder)
+
+
+def admitting_old_brokers():
+    """Let the current SDK send its plainest requests to a broker before 0.5.0, which it would refuse."""
+    return patch("plait.client.network.connection.FEATURES_OF_0_5", ())
 
 
 def extract_paths(folder: Path, commit: str, *paths: str) -> None:

@@ -8,6 +8,7 @@ from subprocess import PIPE
 
 import pytest
 
+import plait.blocking
 from tests.compat import homes
 from tests.compat.gateway_load import COPIES, AmqpLoad, KafkaLoad, RedisLoad, SqsLoad, StringLoad
 from tests.compat.load_processes import finish, wait_for_progress
@@ -110,6 +111,11 @@ def test_older_peers_are_refused_with_advice_and_the_node_can_go_back(release, t
         wait_until(lambda: any(ADVICE in line for line in first.logged_errors()), "the new node to log the advice")
         status, text = page(f"http://{http}/readyz")
         assert (status, ADVICE in str(text), first.is_serving) == (503, True, False)
+        with (
+            pytest.raises(plait.Unavailable, match=ADVICE),
+            plait.blocking.connect(first.settings["native"], connect_timeout_s=6),
+        ):
+            pass
         run_sdk_load(release, brokers[1:], "meanwhile")
 
         first.kill()

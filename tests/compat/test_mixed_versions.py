@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+import plait
 from tests.compat.internals import FEATURES
 from tests.compat.load_processes import finish, running_loads, wait_for_progress
 from tests.compat.processes import CURRENT, LAST_RELEASE, Broker, Version, extract_release, wait_until
@@ -42,6 +43,8 @@ def test_every_feature_in_a_mixed_cluster(release, tmp_path):
         brokers[0].stop()
         brokers[0].start(CURRENT)
         wait_until_replicated(brokers[0])
+        with client_of(brokers[0].address) as client, pytest.raises(plait.Unavailable, match="upgrade node"):
+            client.topic("deduplicated", dedup_window_ms=1_000)
         for namespace, broker in (("via-current", brokers[0]), ("via-released", brokers[1])):
             CURRENT.run(SCENARIO, broker.address, namespace, "populate", "check")
 

@@ -17,7 +17,7 @@ import pytest
 
 import plait
 from plait.blocking import Client
-from tests.compat.processes import CURRENT, Broker, Version, extract_release, wait_until
+from tests.compat.processes import CURRENT, Broker, Version, admitting_old_brokers, extract_release, wait_until
 from tests.compat.readiness import is_ready, wait_until_replicated
 from tests.compat.scenario import client_of, take
 from tests.compat.three_nodes import flush_wals, three_nodes
@@ -71,7 +71,7 @@ def test_split_cluster_is_upgraded_and_repaired(tmp_path: Path, release_0_3, rel
     for attempt in range(ATTEMPTS):
         folder = tmp_path / str(attempt)
         folder.mkdir()
-        with three_nodes(release_0_3, folder, storage_wal_file_bytes="1MiB") as brokers:
+        with three_nodes(release_0_3, folder, storage_wal_file_bytes="1MiB") as brokers, admitting_old_brokers():
             make_split(split, brokers, release_0_4)
             mismatches = follow_the_manual(brokers)
             assert [(each["partition"], each["state"]) for each in mismatches] in ([], [("catalogue", "repaired")])
