@@ -96,8 +96,8 @@ def option_runs_of(
 
 
 def has_no_options(batch: Buffer, header: BatchHeader) -> bool:
-    """Return True if a batch is uncompressed and a quick search shows that it has no delivery options."""
-    return (
+    """Return True if a batch's check, or a quick search of an uncompressed one, shows that it has no options."""
+    return header.lacks_options or (
         len(batch) <= INLINE_BYTES_MAX
         and header.compression == "none"
         and not contains_option_name(as_bytes(batch))
@@ -128,6 +128,8 @@ def parse_options(
     STRICT_PRIORITY_DEFAULT. With `is_topic`, AMQP's own priority and expiration are not options: as in a RabbitMQ
     stream, they are only passed on to the consumers.
     """
+    if header.lacks_options and not is_strict:
+        return []
     option_runs: list[OptionRun] = []
     section_start = 0
     is_on_event_loop = max_decoded_bytes < DECODED_BYTES_MAX  # only callers on the event loop lower the limit

@@ -6,22 +6,19 @@ Native, Kafka and HTTP clients write headers themselves, so node/broker/access/o
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
 from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED
-from plait.wire.batch import as_bytes, header_runs, read_headers
+from plait.wire.batch import read_headers
 from plait.wire.headers import dead_letters
 from plait.wire.headers.protocols import AMQP_PROPERTIES
 from plait.wire.headers.routing import EXCHANGE
 from plait.wire.mapping.sqs import MESSAGE_ID, SENDER
-from replication.runtime.environment import Buffer
 
 _NAMES = tuple(name.encode() for name in (AMQP_PROPERTIES, SENDER, MESSAGE_ID, EXCHANGE, dead_letters.REASON))
-SEARCHED_RECORD_BYTES_MAX = 256
-"""Up to this mean size, searching all bytes for the names is faster than finding each record's headers."""
 
 
 class Origin(NamedTuple):
@@ -31,11 +28,8 @@ class Origin(NamedTuple):
     """The header that says so."""
 
 
-def origins_in_batch(body: Buffer, count: int) -> Iterator[Origin]:
-    """`body` has `count` decompressed, valid records."""
-    if len(body) <= count * SEARCHED_RECORD_BYTES_MAX and not _may_have_origin(as_bytes(body)):
-        return
-    for _, packed in header_runs(body, count):
+def origins_in_packed(packed_headers: Iterable[bytes]) -> Iterator[Origin]:
+    for packed in packed_headers:
         if _may_have_origin(packed):
             yield from origins_in(read_headers(packed))
 

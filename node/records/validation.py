@@ -18,7 +18,8 @@ from msgspec import Struct
 
 from cluster.model.topic_settings import Settings, record_limit_bytes
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
-from node.records.origins import Origin, origins_in_batch
+from node.records.delivery_options import contains_option_name
+from node.records.origins import Origin, origins_in_packed
 from plait.wire.batch import (
     BatchHeader,
     BatchLimits,
@@ -101,7 +102,7 @@ def check_batch(
     time rely on it. Returns None if the check is too slow for the event loop, and must be repeated in a thread.
     `needs_keys` does not check the keys: it only skips the timestamps
     of records without one, and lists those records in an error about timestamps. `origins` is an ordered set,
-    which gets those that the records claim. Raises BatchInvalid or RecordTooLarge.
+    which gets those that the records claim. Sets `header.lacks_options`. Raises BatchInvalid or RecordTooLarge.
     """
     max_bytes = DECODED_BYTES_MAX
     max_headers = BATCH_HEADERS_MAX
@@ -111,20 +112,27 @@ def check_batch(
         max_bytes = INLINE_LZ4_BYTES if header.compression == "lz4" else max_decoded_bytes
     highest_ms = -1
     violated: range | None = None  # the valid timestamps, once a record is outside them
+    has_options = False
     first = 0  # the index in the batch of the section's first record
     for body, section in sections(batch, header, max_bytes):
-        highest_ms = max(highest_ms, check_records(body, section, limits.max_record_bytes, max_headers, first))
+        distinct_headers: list[bytes] = []
+        section_ms = check_records(body, section, limits.max_record_bytes, max_headers, first, distinct_headers)
+        highest_ms = max(highest_ms, section_ms)
         # Without a lower bound, a valid highest timestamp proves that all are valid. Otherwise check each record.
         if timestamps is not None and (timestamps.start > 0 or highest_ms not in timestamps):
             if is_on_event_loop and header.count > INLINE_PARSE_RECORDS:
                 return None
             if _has_invalid_timestamp(checked_records(body, section), timestamps, needs_keys):
                 violated = timestamps
-        if origins is not None:
-            origins.update(dict.fromkeys(origins_in_batch(body, section.count)))
+        if distinct_headers:
+            has_options = has_options or any(map(contains_option_name, distinct_headers))
+            if origins is not None:
+                origins.update(dict.fromkeys(origins_in_packed(distinct_headers)))
         first += section.count
     if violated is not None:
         raise _timestamp_error(batch_records(batch, header, max_bytes), violated, needs_keys)
+    # The partition's leader, if it is on this node, then need not decompress or search the batch again.
+    header.lacks_options = not has_options
     return batch if highest_ms == header.max_timestamp_ms else with_max_timestamp(batch, highest_ms)
 
 

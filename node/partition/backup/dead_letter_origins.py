@@ -7,7 +7,7 @@ other ids. So a backup translates the ids into names, and a restore translates t
 
 from __future__ import annotations
 
-from dataclasses import astuple, replace
+from dataclasses import replace
 
 from node.partition.context import PartitionContext
 from node.records.entries import batch_of
@@ -61,6 +61,6 @@ def translate_origin(batch: memoryview, origin: SubscriptionOrigin | None, conte
         else:
             producer_id = _UNKNOWN_SUBSCRIPTION + group
     header = replace(header, producer_id=producer_id)
-    HEADER.pack_into(batch, 0, *astuple(header))
+    HEADER.pack_into(batch, 0, *header.on_wire())
     header = replace(header, crc=checksum(batch))  # the checksum covers the new producer id
-    HEADER.pack_into(batch, 0, *astuple(header))
+    HEADER.pack_into(batch, 0, *header.on_wire())

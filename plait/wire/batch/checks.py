@@ -114,11 +114,13 @@ def check_records(
     max_record_bytes: int = MAX_RECORD_BYTES,
     max_headers: int = BATCH_HEADERS_MAX,
     first: int = 0,
+    distinct_headers: list[bytes] | None = None,
 ) -> int:
     """Check that every record of a decompressed batch can be decoded and is within the limits.
 
     For a section, `first` is the index of its first record. Returns the highest timestamp. `max_headers` is for
-    all records together. Raises BatchInvalid or RecordTooLarge.
+    all records together. `distinct_headers` gets each different set of packed headers. Raises BatchInvalid or
+    RecordTooLarge.
 
     This runs for every published record, so it skips keys and values and creates no objects.
     """
@@ -161,6 +163,8 @@ def check_records(
         at = end
     if at != size:
         raise BatchInvalid(f"the batch is damaged at byte {at} of its records: bytes follow the last record")
+    if distinct_headers is not None:
+        distinct_headers.extend(measured)
     return highest_ms
 
 

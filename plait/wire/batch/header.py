@@ -9,7 +9,7 @@ recomputing it.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from struct import Struct
 
 from fastcrc import crc32
@@ -65,6 +65,12 @@ class BatchHeader:
     producer_epoch: int
     base_sequence: int
     count: int
+    lacks_options: bool = False
+    """Not on the wire. A broker sets it once its check of the records has found no delivery option."""
+
+    def on_wire(self) -> tuple[int, ...]:
+        """Return the fields in the order of HEADER."""
+        return astuple(self)[:-1]
 
     @property
     def size_bytes(self) -> int:

@@ -111,3 +111,18 @@ def test_timestamps_of_many_records_are_checked_in_a_thread() -> None:
     assert check(INLINE_BYTES_MAX) == batch
     assert check(INLINE_BYTES_MAX, timestamps=range(1, 9_000)) is None
     assert check(DECODED_BYTES_MAX, timestamps=range(1, 9_000)) == batch
+
+
+@pytest.mark.parametrize("codec", ["none", "lz4"])
+@pytest.mark.parametrize(
+    ("headers", "lacks_options"), [([], True), ([("trace", b"1")], True), ([("plait.group", b"g")], False)]
+)
+def test_check_notes_whether_a_record_has_options(codec, headers, lacks_options):
+    builder = BatchBuilder(1_000, codec)
+    builder.append(b"a value that names plait.group", headers=[("other", b"1")])
+    builder.append(b"last", headers=headers)
+    batch = builder.build()
+    header = read_header(batch)
+    assert not header.lacks_options
+    validation.check_batch(batch, header, BatchLimits(), DECODED_BYTES_MAX)
+    assert header.lacks_options == lacks_options
