@@ -371,6 +371,8 @@ class PeekedMessage(Struct, frozen=True):
     deliveries: int
     attempts: int | UnsetType = UNSET
     """Deliveries that count toward `max_deliveries`. Unset if all do."""
+    crashes: int | UnsetType = UNSET
+    """Deliveries in a row that ended in a consumer's crash or a lease timeout. Unset if there were none."""
     first_delivery_ms: int | UnsetType = UNSET
     consumer: str | UnsetType = UNSET
     lease_id: int | UnsetType = UNSET

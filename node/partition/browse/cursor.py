@@ -252,6 +252,8 @@ def describe_message(shared: SharedSubscription, record: Record, state: RecordSt
     }
     if state.excused:  # some deliveries do not count toward `max_deliveries`
         fields["attempts"] = state.deliveries - state.excused
+    if state.suspicion:
+        fields["crashes"] = state.suspicion
     if state.deliveries:
         fields["first_delivery_ms"] = state.first_delivery_ms
     if state.kind == LEASED:

@@ -60,6 +60,7 @@ class PeekedMessage(Received):
     __slots__ = (
         "attempts",
         "consumer",
+        "crashes",
         "deliveries",
         "expires_at_ms",
         "first_delivery_ms",
@@ -79,6 +80,8 @@ class PeekedMessage(Received):
         """The delivery count. Peeking does not increase it."""
         self.attempts: int = result.get("attempts", self.deliveries)
         """The deliveries that count toward `max_deliveries`, including a current one."""
+        self.crashes: int = result.get("crashes", 0)
+        """The deliveries in a row that ended in a consumer's crash or a lease timeout. A nack resets it."""
         self.first_delivery_ms: int | None = result.get("first_delivery_ms")
         self.consumer: str = result.get("consumer", "")
         """The consumer that holds the lease, or "" if the message is not leased."""

@@ -274,3 +274,29 @@ def test_a_failed_cli_write_is_not_counted(plait_broker):
         )
         assert (done.returncode, done.stderr.count(b"\n")) == (1, 1), done.stderr
         assert [(each.value, each.deliveries) for each in queue.peek()] == [(value, 0) for value in JOBS]
+
+
+@in_virtual_time
+async def test_peek_shows_the_crashes_in_a_row(plait_broker):
+    async with plait_broker.connect() as client:
+        jobs = await Jobs.create(client, "durable", 9)
+        await jobs.source.publish(b"poison")
+
+        async def counts_when_ready() -> tuple[int, int]:
+            await jobs.until("ready", 1)
+            [message] = await jobs.view.peek()
+            return message.crashes, message.attempts
+
+        assert await counts_when_ready() == (0, 0)
+        for crashes in (1, 2):
+            async with jobs.consume(auto_extend=False, lease_s=1) as consumer:
+                await anext(consumer)
+                assert await counts_when_ready() == (crashes, crashes)
+        async with jobs.consume() as consumer:
+            message = await anext(consumer)
+            assert [each.crashes for each in await jobs.view.peek(state="leased")] == [2]
+            consumer.release_soon(message)
+        assert await counts_when_ready() == (2, 2), "a release keeps the count"
+        async with jobs.consume() as consumer:
+            await (await anext(consumer)).nack()
+        assert await counts_when_ready() == (0, 3), "a nack resets it"
