@@ -1,12 +1,13 @@
 """Conversion between application values and message bytes.
 
 Bytes are sent unchanged, text as UTF-8, and structured values as JSON. Pydantic models are recognised by their
-attributes, so pydantic is never imported.
+attributes, so encoding never imports pydantic.
 """
 
 from __future__ import annotations
 
 import math
+import sys
 from collections import deque
 from collections.abc import Iterator, Mapping
 from dataclasses import is_dataclass
@@ -14,7 +15,7 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from plait.client.messages.model_aliases import with_validation_aliases
+from plait.client.messages.decoders import decoder_for, type_name
 from plait.wire import Buffer
 
 CONTENT_TYPE = "content-type"
@@ -62,6 +63,8 @@ def encode_value(value: object) -> tuple[bytes, str | None]:
             f"{type(value).__name__}; put it in a dict, or encode it first"
         )
     try:
+        if "pydantic.dataclasses" in sys.modules:
+            value = _with_pydantic_dataclasses(value)
         data = msgspec.json.encode(value, enc_hook=_to_json)
     except UnicodeEncodeError as error:
         raise _surrogate_error("value", error) from None
@@ -80,16 +83,19 @@ def is_structured(value: object) -> bool:
 
 
 def decode_json(data: bytes, into: Any = Any) -> Any:
-    """Parse JSON and validate it as the type `into`. Raises ValueError."""
+    """Parse JSON and validate it as the type `into`. Raises ValueError, or TypeError as `check_decodable`."""
+    decode = decoder_for(into)
     try:
-        if hasattr(into, "__pydantic_validator__"):
-            return _validate(into, data)
-        return msgspec.json.decode(data, type=into, dec_hook=_from_json)
+        return decode(data)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         if not _is_json(data):
             raise ValueError(f"the message is not valid JSON: {error}") from error
-        expected = into.__name__ if isinstance(into, type) else into
-        raise ValueError(f"the message's JSON does not match {expected}: {error}") from error
+        raise ValueError(f"the message's JSON does not match {type_name(into)}: {error}") from error
+
+
+def check_decodable(into: Any) -> None:
+    """Raise TypeError, with advice, if `decode_json` could never return a value of the type `into`."""
+    decoder_for(into)
 
 
 def _is_model(value: object) -> bool:
@@ -113,14 +119,18 @@ def _without_models(value: Any) -> Any:
     return dict(value) if isinstance(value, Mapping) and not _is_model(value) else None
 
 
-def _from_json(into: Any, parsed: Any) -> Any:
-    if not hasattr(into, "__pydantic_validator__"):
-        raise TypeError(f"{into!r} cannot be read from JSON")
-    return _validate(into, msgspec.json.encode(parsed))
-
-
-def _validate(model: Any, data: bytes) -> Any:
-    return model.__pydantic_validator__.validate_json(with_validation_aliases(data, model))
+def _with_pydantic_dataclasses(value: Any) -> Any:
+    """Let pydantic write its dataclasses, as it will read them. msgspec would ignore aliases and serializers."""
+    if type(value) in (list, tuple):
+        return [_with_pydantic_dataclasses(item) for item in value]
+    if type(value) is dict:
+        return {key: _with_pydantic_dataclasses(item) for key, item in value.items()}
+    if "__pydantic_serializer__" not in vars(type(value)) or not is_dataclass(value):
+        return value
+    serializer = vars(type(value))["__pydantic_serializer__"]
+    data = serializer.to_json(value, by_alias=True)
+    _check_exact(serializer.to_python(value), data)
+    return msgspec.Raw(data)
 
 
 def _is_json(data: bytes) -> bool:
