@@ -87,6 +87,20 @@ class Consumer(ContextWrapper[AsyncConsumer]):
     def release_soon(self, message: Leased) -> None:
         self._put(partial(self._inner.release_soon, message._inner))
 
+    @copy_doc(AsyncConsumer.pause)
+    def pause(self) -> None:
+        self._put(self._inner.pause)
+        self._inbox.wait()
+
+    @copy_doc(AsyncConsumer.resume)
+    def resume(self) -> None:
+        self._put(self._inner.resume)
+        self._inbox.wait()
+
+    @copy_doc(AsyncConsumer.postpone)
+    def postpone(self, message: Leased, delay_s: Duration) -> None:
+        self._portal.call(partial(self._inner.postpone, message._inner, delay_s))
+
     @copy_doc(AsyncConsumer.flush)
     def flush(self) -> None:
         inner = self._inner

@@ -7,7 +7,8 @@ Settlements made in one event loop iteration share a SETTLE frame, and adjacent 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
 
 from plait.client.runtime.future import Future
 from plait.wire.errors import LeaseLost
@@ -18,6 +19,8 @@ SETTLE_FRAME_RANGES_MAX = 2_000
 
 Range = tuple[int, int]
 """(first, last) offsets, inclusive."""
+LeasedRange = tuple[int, int, int]
+"""(lease id, first offset, last offset)."""
 
 
 class Lease:
@@ -26,12 +29,14 @@ class Lease:
     __slots__ = (
         "ahead",
         "deliveries",
+        "ends_s",
         "first",
         "incarnation",
         "last",
         "lease_id",
         "open_records",
         "partition",
+        "record_ends_s",
         "renewed_s",
         "tracker",
         "valid_until_s",
@@ -66,6 +71,43 @@ class Lease:
 
         Setting it to 0 forces that check.
         """
+        self.ends_s = 0.0
+        """When the lease times out, by its delivery or its last confirmed renewal."""
+        self.record_ends_s: dict[int, float] | None = None
+        """Replaces `ends_s` for the offsets that `extend` has named since the last renewal, or that are lost."""
+
+    def end_s(self, offset: int) -> float:
+        """Return when the lease of one record times out, or minus infinity if it is known to have ended."""
+        if self.incarnation != self.tracker.incarnation:
+            return -math.inf
+        if self.record_ends_s is None:
+            return self.ends_s
+        return self.record_ends_s.get(offset, self.ends_s)
+
+    def set_end(self, offset: int, end_s: float) -> None:
+        if self.record_ends_s is None:
+            self.record_ends_s = {}
+        self.record_ends_s[offset] = end_s
+
+    def is_open(self, offset: int) -> bool:
+        return offset >= self.first and offset not in (self.ahead or ())
+
+    def open_ranges(self) -> Iterator[Range]:
+        """Yield the ranges of the unsettled records."""
+        start = self.first
+        for boundary in (*sorted(self.ahead or ()), self.last + 1):
+            if start < boundary:
+                yield start, boundary - 1
+            start = max(start, boundary + 1)
+
+    def on_renewed(self, until_s: float, lost: Sequence[Range]) -> None:
+        """Record a confirmed renewal. `lost` may also have the offsets of other leases."""
+        self.ends_s = until_s
+        self.valid_until_s = until_s
+        for first, last in lost:
+            for offset in range(max(first, self.first), min(last, self.last) + 1):
+                self.set_end(offset, -math.inf)
+                self.valid_until_s = 0.0
 
 
 class Settlement:
@@ -138,8 +180,7 @@ class Settlement:
         self._frames_in_flight -= 1
         if not self._frames_in_flight:
             for lease, until_s in self.renews:
-                partly_lost = any(first <= lease.last and lease.first <= last for first, last in self.lost)
-                lease.valid_until_s = 0.0 if partly_lost else until_s
+                lease.on_renewed(until_s, self.lost)
             self.future.resolve(None)
 
     async def confirmed(self, offset: int) -> None:
@@ -178,14 +219,18 @@ class LeaseTracker:
         """Whether a transaction has ever taken over a record, which then no longer counts as open."""
         self.check_usable: Callable[[], None] = lambda: None
         """Raises if the client is closed, or belongs to another event loop or process."""
+        self.clock: Callable[[], float] = lambda: 0.0
+        self.on_ends_changed: Callable[[], None] = lambda: None
+        """Called when a lease may end earlier than was known."""
         self._dirty = dirty  # tells the consumer that it has work, such as settlements to send
         self._leases: dict[Lease, None] = {}  # an ordered set, in the order of delivery
         self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
         """The unsent settlements, by (partition, action, span_ms, error)."""
+        self._renewals: list[Settlement] = []  # unsent too
 
     @property
     def has_unsent(self) -> bool:
-        return bool(self._settlements)
+        return bool(self._settlements or self._renewals)
 
     def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
         lease = Lease(self, partition, lease_id, first, count, deliveries, now_s)
@@ -213,6 +258,15 @@ class LeaseTracker:
         if settlement is None:
             settlement = self._open(lease.partition, action, span_ms, error)
         settlement.add(lease.lease_id, offset, offset)
+        return settlement
+
+    def settle_ranges(
+        self, partition: int, ranges: Sequence[LeasedRange], action: str, span_ms: int = 0
+    ) -> Settlement:
+        """Queue `action` for records, without changing which of them count as open."""
+        settlement = self._open(partition, action, span_ms)
+        for leased in ranges:
+            settlement.add(*leased)
         return settlement
 
     def settle_up_to(
@@ -296,18 +350,37 @@ class LeaseTracker:
         self.check_usable()
         if lease.incarnation != self.incarnation:
             raise lease_lost(lease.partition, offset, "extend")
-        settlement = self._open(lease.partition, "extend", span_ms)
-        settlement.add(lease.lease_id, offset, offset)
-        await settlement.confirmed(offset)
+        until_s = self.clock() + span_ms / 1000
+        if until_s < lease.end_s(offset):  # a shorter lease may take effect without a confirmation
+            lease.set_end(offset, until_s)
+            self.on_ends_changed()
+        settlement = self.settle_ranges(lease.partition, [(lease.lease_id, offset, offset)], "extend", span_ms)
+        try:
+            await settlement.confirmed(offset)
+        except LeaseLost:
+            lease.set_end(offset, -math.inf)
+            self.on_ends_changed()
+            raise
+        lease.set_end(offset, until_s)
 
     def renew(self, now_s: float, older_s: float, span_ms: int) -> None:
         """Extend every lease that was granted or renewed at least `older_s` seconds ago."""
-        for lease in self._leases:
-            if now_s - lease.renewed_s >= older_s:
+        due = [lease for lease in self._leases if now_s - lease.renewed_s >= older_s]
+        until_s = now_s + span_ms / 1000
+        for leases in _without_overlaps(due):
+            settlement = Settlement(leases[0].partition, "extend", span_ms)
+            for lease in leases:
                 lease.renewed_s = now_s
-                settlement = self._open(lease.partition, "extend", span_ms)
-                settlement.add(lease.lease_id, lease.first, lease.last)
-                settlement.renews.append((lease, now_s + span_ms / 1000))
+                if lease.record_ends_s:  # the renewal replaces the ends that `extend` has set
+                    lease.record_ends_s = {
+                        offset: end_s for offset, end_s in lease.record_ends_s.items() if end_s == -math.inf
+                    }
+                for first, last in lease.open_ranges():
+                    settlement.add(lease.lease_id, first, last)
+                settlement.renews.append((lease, until_s))
+            self._renewals.append(settlement)
+        if due:
+            self._dirty()
 
     def mark_unverified(self) -> None:
         """Treat all leases as possibly expired, since the broker reports a timeout without naming the lease."""
@@ -318,6 +391,9 @@ class LeaseTracker:
         """Take the settlements that are waiting to be sent."""
         settlements = list(self._settlements.values())
         self._settlements.clear()
+        if self._renewals:
+            settlements = self._renewals + settlements
+            self._renewals = []
         return settlements
 
     def forget(self) -> list[Settlement]:
@@ -335,6 +411,24 @@ class LeaseTracker:
             settlement = self._settlements[key] = Settlement(partition, action, span_ms, error)
             self._dirty()
         return settlement
+
+
+def _without_overlaps(leases: Sequence[Lease]) -> list[list[Lease]]:
+    """Group leases so that those of a group have one partition and no offset in common.
+
+    A response names lost offsets without their lease. A consumer that got a message again has two leases for its
+    offset, and could not tell which of them was refused.
+    """
+    groups: dict[int, list[list[Lease]]] = {}  # by partition
+    for lease in sorted(leases, key=lambda lease: lease.first):
+        of_partition = groups.setdefault(lease.partition, [])
+        for group in of_partition:
+            if group[-1].last < lease.first:
+                group.append(lease)
+                break
+        else:
+            of_partition.append([lease])
+    return [group for of_partition in groups.values() for group in of_partition]
 
 
 def error_text(error: str | None) -> str:

@@ -246,6 +246,10 @@ class Leased(Received):
         """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
         self._settled = lost_settlement(self.lease, self._record.offset, "ack")
 
+    def _is_open(self) -> bool:
+        """Return False once the message is settled, also by a later one's `up_to`, or a transaction has it."""
+        return not self._settled and self.lease.is_open(self._record.offset)
+
     async def _settle(self, action: str, delay_s: Duration = 0, *, up_to: bool = False, error: str = "") -> None:
         self.lease.tracker.check_usable()
         before = self._settled

@@ -30,20 +30,23 @@ from typing import Any
 import anyio
 from anyio.lowlevel import checkpoint
 
+from plait.client.messages.lease_watches import LeaseWatches
 from plait.client.messages.leases import Lease, LeaseTracker, Settlement
 from plait.client.messages.types import Leased
 from plait.client.network.connection import Connection, Reply, closed_error, ignore_reply
 from plait.client.network.metadata import current_partition_count
 from plait.client.queues.admin import CLAIM_RECORDS, claim
 from plait.client.queues.flow import PREFETCH_BYTES, FlowControl
+from plait.client.queues.postponed import PostponedMessages
 from plait.client.runtime.backoff import JitteredBackoff
 from plait.client.runtime.durations import Duration, seconds
 from plait.client.runtime.event_loop import Event, is_orderly, new_event
 from plait.client.runtime.future import Future
 from plait.common.plural import plural
 from plait.wire.batch import RecordRun, iterate_run
-from plait.wire.errors import InUse, LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
+from plait.wire.errors import FEATURE_LEVEL, InUse, LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
 from plait.wire.native.declaration import Request
+from plait.wire.native.features import FEATURE_POSTPONE
 from plait.wire.native.requests.core import Cancel, Consume, Ping, Settle
 from plait.wire.native.responses import Deliver, Ok, Settled, read_result
 
@@ -94,6 +97,10 @@ class Attachment:
         self.tracker.subscription = subscription
         self.tracker.namespace = connection.namespace
         self.tracker.check_usable = connection.check_usable
+        self.tracker.clock = connection.loop.time
+        self.watches = LeaseWatches(connection.loop, connection.timers, lease_ms)
+        self.tracker.on_ends_changed = self.watches.check
+        self._postponed = PostponedMessages(self.tracker, connection.timers)
         self.error: PlaitError | None = None
         """The error that ended the consumer."""
         self._ready: deque[Leased] = deque()  # the next messages, all of one lease
@@ -123,6 +130,7 @@ class Attachment:
         self._abandoned = False  # whether the application has dropped its `Consumer` without closing it
         self._stopped = False  # whether delivery has ended for good; yielded messages can still be settled
         self._suspended = False  # whether delivery is paused before a move to another host
+        self._paused = False  # whether the application has paused delivery
         self._attached = False  # whether CONSUME was sent on this connection, and has not failed or ended
         self._reclaim_until_s = -math.inf
         """Until then InUse is retried, because this exclusive consumer's own old registration may cause it."""
@@ -143,7 +151,11 @@ class Attachment:
 
     @property
     def is_receiving(self) -> bool:
-        return self.confirmed and not self._suspended
+        return self.confirmed and not (self._suspended or self._paused)
+
+    @property
+    def _wants_messages(self) -> bool:
+        return not (self._stopped or self._suspended or self._paused)
 
     def take(self, now_s: float) -> Leased | None:
         """Return the next decoded message if its lease is valid. May be called from another thread."""
@@ -190,7 +202,7 @@ class Attachment:
         error = self.error or self.connection.outage_error
         if error is not None or self.closed:
             raise error or closed_error()
-        if not self._runs and not self._suspended:
+        if not self._runs and self._wants_messages:
             self._flow.clear()  # resumes delivery if it was paused
         if self._attached and self._ready:
             # `take` has withheld the next message, because its lease may have expired.
@@ -229,6 +241,7 @@ class Attachment:
         future: Future[None] = Future()
         with anyio.move_on_after(CANCEL_S):
             if self.connection.up:
+                self._postponed.release_all()
                 self._collect()  # this can close an abandoned consumer
                 if not self.closed:
                     self.closed = True  # prevents a second CANCEL while this one waits
@@ -242,6 +255,21 @@ class Attachment:
         """Pause delivery and requeue the prefetched messages. Those already yielded keep their leases."""
         self._stopped = True
         self._release_prefetched()
+
+    def set_paused(self, paused: bool) -> None:
+        """Pause delivery and requeue the prefetched messages, or resume delivery."""
+        if paused == self._paused:
+            return
+        self._paused = paused
+        if paused:
+            self._release_prefetched()
+        else:
+            self._resume_delivery()
+
+    def _resume_delivery(self) -> None:
+        if self._wants_messages:
+            self._flow.clear()
+        self._notify()
 
     def _release_prefetched(self) -> None:
         if self._attached and not self.closed:
@@ -283,12 +311,12 @@ class Attachment:
 
     def resume(self) -> None:
         self._suspended = False
-        if not self._stopped:
-            self._flow.clear()
-        self._notify()
+        self._resume_delivery()
 
     def detach(self) -> None:
         """Cancel the registration, so that the deliveries on their way here do not count as failed."""
+        self._postponed.release_all()
+        self._collect()
         self.connection.post(self._cancel_request(), ignore_reply)
         self._detached()
 
@@ -328,16 +356,18 @@ class Attachment:
         if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
             self._probed = True
             self.tracker.mark_unverified()
+            if self._auto_extend and self.watches:  # the response says which lease it was
+                self.tracker.renew(now_s, older_s=0.0, span_ms=self.lease_ms)
         for delivered in deliver.runs:
             run = delivered.run
             lease = self.tracker.grant(
                 deliver.partition, delivered.lease_id, run.first_offset, run.count, delivered.deliveries, now_s
             )
             # The delivery may have waited in the socket since `_awake_s`; see `_tick`.
-            lease.valid_until_s = self._awake_s + self.lease_ms / 1000
+            lease.valid_until_s = lease.ends_s = self._awake_s + self.lease_ms / 1000
             self._runs.append((lease, run))
             self._flow.add(len(run.body))
-        if self._stopped or self._suspended:
+        if self._stopped or self._suspended or self._paused:
             self._release_prefetched()  # these were sent before the broker paused delivery
         self._notify()
 
@@ -356,6 +386,8 @@ class Attachment:
             self._backoff.reset()
             self.subscribe_request = None
             self.confirmed = True
+            if self._paused and not self.closed:
+                self._flow.pause()
             self._notify()
             return
         self._attached = False
@@ -395,25 +427,47 @@ class Attachment:
                 self._fail(settlement, _unsent_error())
                 continue
             self._in_flight[settlement] = None
-            for ranges in settlement.frames():
-                self.connection.post(
-                    Settle(
-                        self.tag,
-                        settlement.partition,
-                        settlement.action,
-                        settlement.span_ms,
-                        [(lease_id, first, last) for lease_id, first, last in ranges],
-                        settlement.error or "",
-                    ),
-                    partial(self._on_settle_response, settlement),
+            for frame in settlement.frames():
+                ranges = [(lease_id, first, last) for lease_id, first, last in frame]
+                request = Settle(
+                    self.tag, settlement.partition, settlement.action, settlement.span_ms, ranges, settlement.error
                 )
+                if settlement.action == "release" and settlement.span_ms:
+                    self._postpone(settlement, request)
+                else:
+                    self.connection.post(request, partial(self._on_settle_response, settlement))
         self._end_if_abandoned()
+
+    def _postpone(self, settlement: Settlement, request: Settle) -> None:
+        """Send a release with a delay. If the broker cannot delay it, hold the messages for that time."""
+
+        def hold() -> None:
+            partition = request.partition
+            if self.closed:
+                instead = Settle(self.tag, partition, "release", 0, request.ranges)
+            else:
+                span_ms = self._postponed.hold(partition, request.ranges, request.span_ms)
+                instead = Settle(self.tag, partition, "extend", span_ms, request.ranges)
+            self.connection.post(instead, partial(self._on_settle_response, settlement))
+
+        def on_response(reply: Reply) -> None:
+            if not isinstance(reply, Ok) and reply.details.get("reason") == FEATURE_LEVEL:
+                hold()
+            else:
+                self._on_settle_response(settlement, reply)
+
+        if self.connection.supports(FEATURE_POSTPONE):
+            self.connection.post(request, on_response)
+        else:
+            hold()
 
     def _on_settle_response(self, settlement: Settlement, reply: Reply) -> None:
         if isinstance(reply, Ok):
             settlement.on_response(read_result(Settled, reply).lost)
             if settlement.future.done:
                 self._in_flight.pop(settlement, None)
+                if settlement.lost and settlement.renews:
+                    self.watches.check()
                 if settlement.unawaited:
                     self.tracker.lost_records += sum(last - first + 1 for first, last in settlement.lost)
         else:
@@ -500,10 +554,10 @@ class Attachment:
         ranges = [(lease.lease_id, message.offset, lease.last)]
         self.connection.post(
             Settle(self.tag, lease.partition, "extend", self.lease_ms, ranges),
-            partial(self._verified, lease, anyio.current_time() + self.lease_ms / 1000),
+            partial(self._verified, lease, message.offset, anyio.current_time() + self.lease_ms / 1000),
         )
 
-    def _verified(self, lease: Lease, until_s: float, reply: Reply) -> None:
+    def _verified(self, lease: Lease, first_verified: int, until_s: float, reply: Reply) -> None:
         """Handle the response to `_verify`: drop the messages whose lease was lost, and offer the others."""
         if not isinstance(reply, Ok):
             self.connection.timers.call_later(self._backoff.next_s(), self._end_verifying)
@@ -518,6 +572,9 @@ class Attachment:
                 else:
                     self._ready.append(message)
         lease.valid_until_s = until_s
+        for offset in range(lease.first, first_verified):  # already yielded, and not extended
+            lease.set_end(offset, lease.end_s(offset))
+        lease.ends_s = until_s
         self._end_verifying()
 
     def _end_verifying(self) -> None:
@@ -540,6 +597,7 @@ class Attachment:
         Without that list, the broker assumes a crash and redelivers the messages singly to find a poison message.
         """
         self.drop_runs()
+        self.watches.report_all()
         # If the application raised while it held several messages, any of them may be the poison message.
         is_culprit_unknown = self.failed and self.tracker.open_records > 1
         if is_culprit_unknown:
@@ -558,8 +616,10 @@ class Attachment:
     def _forget_leases(self) -> None:
         self._ready.clear()
         self._seen.clear()
+        self._postponed.forget()
         for settlement in self.tracker.forget():
             self._fail(settlement, _unsent_error())
+        self.watches.check()
 
     def _end_if_abandoned(self) -> None:
         if self._abandoned and not self.tracker.open_records:
@@ -569,6 +629,7 @@ class Attachment:
         """Cancel without waiting for the response. Unsettled messages are requeued."""
         if not self.closed:
             self.closed = True
+            self._postponed.release_all()
             self._collect()
             if self.connection.up:
                 future: Future[None] = Future()
@@ -617,6 +678,7 @@ class Consumer:
         if not isinstance(self._idle_timeout_s, int | float) or not self._idle_timeout_s > 0:
             raise SettingInvalid(f"idle_timeout_s must be above 0 seconds, or None, got {idle_timeout_s!r}.")
         self._stopped = False
+        self._paused = False
         self._attach = attach
         self._partitions = partitions
         self._attachment: Attachment | None = None
@@ -633,6 +695,7 @@ class Consumer:
             attachment = self._attachment = self._attach()
             finalizer = weakref.finalize(self, attachment.connection.schedule_cleanup, attachment.abandon)
             finalizer.atexit = False
+            attachment.set_paused(self._paused)
             if self._stopped:
                 attachment.stop()
 
@@ -646,6 +709,39 @@ class Consumer:
         attachment = self._attachment
         if attachment is not None:
             attachment.connection.timers.call_threadsafe(attachment.stop)
+
+    def pause(self) -> None:
+        """Stop deliveries until `resume`, also across reconnects. Iteration waits meanwhile.
+
+        Messages already received keep their leases. Prefetched messages are requeued without counting as
+        delivered.
+        """
+        self._set_paused(True)
+
+    def resume(self) -> None:
+        """Start deliveries again after `pause`."""
+        self._set_paused(False)
+
+    def _set_paused(self, paused: bool) -> None:
+        self._paused = paused
+        if self._attachment is not None:
+            self._attachment.set_paused(paused)
+
+    def watch_lease(self, message: Leased, callback: Callable[[], None]) -> Callable[[], None]:
+        """Call `callback` once, on the event loop, if `message` loses its lease. Return a function that cancels.
+
+        A lease is lost with the connection or the consumer, when the broker refuses to renew it, or shortly before
+        it times out. The callback does not run once this `message` object is settled or a transaction has it.
+        """
+        assert self._attachment is not None, "the message is from this consumer"
+        return self._attachment.watches.add(message, callback)
+
+    async def postpone(self, message: Leased, delay_s: Duration) -> None:
+        """Requeue a message after `delay_s` seconds (at most 24 days), without counting this delivery.
+
+        The message keeps its TTL and its place in its message group. Raises the same errors as `nack`.
+        """
+        await message._settle("release", delay_s)
 
     async def claim(
         self,

@@ -27,7 +27,9 @@ FEATURES_OF_0_5 = (
 """The broker features that the SDK requires. docs/reference/native-protocol.md says what each one enables."""
 FEATURE_LAG = "lag"
 """Broker feature: LAG."""
-BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG)
+FEATURE_POSTPONE = "postpone"
+"""Broker feature: the action "release" honours `span_ms`, or is refused below feature level 11."""
+BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG, FEATURE_POSTPONE)
 """What the broker advertises, at any feature level."""
 
 ATTEMPT_BITS = 32

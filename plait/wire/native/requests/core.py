@@ -262,7 +262,7 @@ class Settle(Request):
     action: Annotated[str, ACTION]
     """One of "ack", "return" (nack), "release" (nack without counting the delivery), "reject" and "extend"."""
     span_ms: Annotated[int, U31]
-    """The redelivery delay for "return", or the lease duration from now for "extend"."""
+    """The redelivery delay for "return" and "release", or the lease duration from now for "extend"."""
     ranges: Annotated[Sequence[tuple[int, int, int]], LEASED]
     error: Annotated[str, text(ERROR_BYTES_MAX)] = ""
     """For "reject", the text to record on the dead letters."""

@@ -32,6 +32,7 @@ from plait.wire.native.requests.core import (
     Describe,
     DescribeAvailable,
     Fetch,
+    Flow,
     Hello,
     ListNames,
     Locate,
@@ -60,6 +61,8 @@ class Log:
     acked: set[int] = field(default_factory=set)
     leased: dict[int, tuple[PeerStream, int]] = field(default_factory=dict)
     deliveries: dict[int, int] = field(default_factory=dict)
+    lease_ids: dict[int, int] = field(default_factory=dict)
+    """The latest lease of each offset."""
 
     def runs(self, partition: int) -> dict[int, RecordRun]:
         """Every record as a run of one, by offset."""
@@ -180,6 +183,8 @@ class Peer:
             return ok(c, 0, [list(each) for each in known.items()])
         elif isinstance(request, Consume):
             stream.consumers[request.tag] = request
+        elif isinstance(request, Flow):
+            stream.throttled[request.tag] = request.throttled
         elif isinstance(request, Settle):
             return self.settle(stream, request)
         elif isinstance(request, Cancel):
@@ -259,7 +264,7 @@ class Peer:
         for stream in self.streams:
             for tag, consumer in stream.consumers.items():
                 log = self.logs.get(consumer.name)
-                if log is not None:
+                if log is not None and not stream.throttled.get(tag):
                     self.serve(stream, tag, consumer, log)
 
     def serve(self, stream: PeerStream, tag: int, consumer: Consume, log: Log) -> None:
@@ -269,15 +274,16 @@ class Peer:
         for offset in free[: consumer.prefetch - mine]:
             log.leased[offset] = (stream, tag)
             log.deliveries[offset] = log.deliveries.get(offset, 0) + 1
-            stream.reply(deliver(tag, 0, [Delivered(1000 + offset, log.deliveries[offset], runs[offset])]))
+            log.lease_ids[offset] = 1000 * log.deliveries[offset] + offset
+            stream.reply(deliver(tag, 0, [Delivered(log.lease_ids[offset], log.deliveries[offset], runs[offset])]))
 
     def settle(self, stream: PeerStream, request: Settle) -> list[Buffer]:
         log = self.log(stream.consumers[request.tag].name)
         lost = []
         count = 0
-        for _, first, last in request.ranges:
+        for lease_id, first, last in request.ranges:
             for offset in range(first, last + 1):
-                if log.leased.get(offset) != (stream, request.tag):
+                if log.leased.get(offset) != (stream, request.tag) or log.lease_ids[offset] != lease_id:
                     lost.append([offset, offset])
                     continue
                 count += 1
@@ -330,6 +336,7 @@ class PeerStream:
 
     def __init__(self, peer: Peer) -> None:
         self.consumers: dict[int, Consume] = {}
+        self.throttled: dict[int, bool] = {}
         self.fetches: list[Fetch] = []
         self._peer = peer
         self._reader = FrameReader()

@@ -29,6 +29,7 @@ PLUMBING = {
         "keep_after_abort",
         "mark_requeued",
         "take_ready",
+        "watch_lease",
         "mark_delivered",
         "gave",
     ),
