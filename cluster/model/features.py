@@ -28,6 +28,7 @@ Levels 5 to 10 are those of the releases (docs/operations/upgrades.md). A level 
       360 to 363 (placement.py), and a topic's `dedup_window_ms`. Adding partitions to a queue.
     - Asking a topic's leader for a lag (CountUnreadRpc), and the coordinators for unread records (FindUnreadRpc).
     - Redis: a run of commands as one log entry, which is the partition command 380 or a stamp with a program.
+    - Leases: a release with a delay.
 """
 FLOOR = 10
 """The level of the last release. Below it, a node runs only the catalogue, and serves no client."""

@@ -398,8 +398,9 @@ class SharedSubscription:
     ) -> Settled:
         """Requeue leased records in their original place, after `delay_ms` or else the queue's retry delay.
 
-        Pass `count_delivery=False` to undo a delivery that the consumer never saw. `has_failed` matters only with
-        delayed retry, where a delivery that has not failed does not count toward `max_deliveries`.
+        Pass `count_delivery=False` to undo a delivery that the consumer never saw, or has postponed. `has_failed`
+        matters only with delayed retry, where a delivery that has not failed does not count toward
+        `max_deliveries`.
         """
 
         def return_run(first: int, last: int, state: RecordState) -> None:
@@ -409,7 +410,8 @@ class SharedSubscription:
                     state = state._replace(excused=state.excused + 1)
                 wait_ms = delay_ms or self._retry_delay_ms(state, has_failed)
             self.history.record(REQUEUED, first, last, state, log_time_ms + wait_ms if wait_ms else 0)
-            if state.suspicion and count_delivery:  # the record did not crash its consumer
+            was_seen = count_delivery or delay_ms > 0
+            if state.suspicion and was_seen:  # the record did not crash its consumer
                 # `window.leave` lowers the count of suspects only for a state with a suspicion. `requeue` will
                 # pass it the cleared state, so lower the count here.
                 self.window.suspects -= last - first + 1

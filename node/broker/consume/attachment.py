@@ -50,6 +50,8 @@ def settle_command(
         case "delete":  # SQS's DeleteMessage: an ack that works even after the lease has ended
             return leases.ack_delivered(subscription, encoded)
         case "release":
+            if span_ms:
+                return leases.release(subscription, encoded, span_ms)
             return leases.release(subscription, encoded)
         case "return":
             return leases.return_(subscription, encoded, span_ms)
@@ -153,7 +155,7 @@ class Attachment:
     ) -> Promise[Settled]:
         """Ack, requeue, reject or extend leased records, given as (lease id, first offset, last offset).
 
-        "return" requeues after `span_ms`, "release" requeues without raising the delivery count, and "extend"
+        "return" requeues after `span_ms`, "release" does so without raising the delivery count, and "extend"
         makes the lease end `span_ms` from now. "reject" records the error `text` on the dead letters.
         """
         if not 0 <= partition < len(self._proxies):

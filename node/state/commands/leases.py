@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from cluster.model.features import LEVEL_11
 from node.delivery import claim, visibility
 from node.delivery.discard_counts import UNDECODABLE
 from node.delivery.lease_owners import is_sqs_owner
@@ -153,11 +154,13 @@ def nack(state: State, _: int, log_time_ms: int, subscription: str, items: Seque
     return shared.return_(log_time_ms, items, has_failed=False) if shared else _all_lost(items)
 
 
-@command(68, settles=True)
-def release(state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], /) -> Settled:
-    """Requeue leased records without counting the delivery."""
+@command(68, arguments={"delay_ms": LEVEL_11}, settles=True)
+def release(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], delay_ms: int = 0, /
+) -> Settled:
+    """Requeue leased records after `delay_ms`, without counting the delivery."""
     shared = state.shared.get(subscription)
-    return shared.return_(log_time_ms, items, count_delivery=False) if shared else _all_lost(items)
+    return shared.return_(log_time_ms, items, delay_ms, count_delivery=False) if shared else _all_lost(items)
 
 
 @command(4, settles=True)

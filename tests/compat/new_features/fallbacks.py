@@ -56,3 +56,14 @@ def describe_lag(via: Routes, name: str) -> None:
         with topic.subscribe("reader", from_="beginning") as subscription:
             next(subscription)
         assert [each["lag_records"] for each in topic.subscriptions()] == [1]
+
+
+def postpone(via: Routes, name: str) -> None:
+    with via.sdk() as client:
+        queue = client.queue(name)
+        queue.publish(b"later")
+        with queue.consume() as consumer:
+            consumer.postpone(next(consumer), 0.1)
+            message = next(consumer)
+            message.ack()
+        assert message.deliveries == 1

@@ -55,6 +55,7 @@ FALLBACKS: dict[Fallback, list[str]] = {
         "rpc RunRpc",
     ],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
+    fallbacks.postpone: ["partition release delay_ms"],
 }
 """The parts that a node would use for each request, if the cluster allowed them."""
 

@@ -177,6 +177,7 @@ class PartitionLog(LogGenerator):
             leases.return_(name, items, self.pick(0, 100, 3_000)),
             leases.nack(name, items),
             leases.release(name, items),
+            leases.release(name, items, 100) if self.level >= LEVEL_11 else leases.release(name, items),
             leases.extend(name, items, self.pick(0, 500)),
             leases.drop_undecodable(name, items),
             leases.reject(name, items),

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 TENANTS = "abc"
 BUSY_RECORDS = 15
+ACTIONS = ("ack", "ack", "ack", "return", "nack", "release", "postpone", "reject", "")
+POSTPONE_MS = 200
 BACKLOG_MAX = 40
 LEASE_MS = 1_000
 THINK_FACTOR = 3
@@ -93,7 +95,7 @@ class FairQueues(Workload):
         while not self.healed.is_set():
             with suppress(PlaitError):
                 if client.number:
-                    action = random.choice(("ack", "ack", "ack", "return", "nack", "release", "reject", ""))
+                    action = random.choice(ACTIONS)
                     await self._receive(client, random.randint(1, 3), action)
                 elif self._backlog() < BACKLOG_MAX:
                     delivery = random.choice(
@@ -122,7 +124,11 @@ class FairQueues(Workload):
         offsets = [offset for _, first, last in items for offset in range(first, last + 1)]
         if action == "ack":
             self._acks_sent.update(offsets)
-        if items and action:
+        if items and action == "postpone":
+            source = client.broker.cluster_id, received.topic_id
+            target = "work", self._subscription, source, 0
+            await client.broker.receiver.settle(*target, "release", POSTPONE_MS, items).wait()
+        elif items and action:
             await received.settle_until_applied(0, action, items).wait()
         return offsets
 

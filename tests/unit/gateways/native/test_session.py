@@ -64,6 +64,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "mirror",
                     "compare",
                     "lag",
+                    "postpone",
                 ],
             },
         )
