@@ -34,6 +34,7 @@ from gateways.sqs.queue_tags import tags_of, with_tags
 from gateways.sqs.redrive_policy import REDRIVE_POLICY
 from plait.wire.errors import BadRequest, PlaitError
 from plait.wire.queue_arguments import DECLARED_IN, Declaration, given_arguments, parse_declaration
+from plait.wire.worker_settings import declared_by_worker, without_worker_attributes, worker_attributes
 
 PROTOCOLS = {"queue": ("amqp", "sqs"), "topic": ("amqp", "kafka", "redis")}
 _DEFAULTS = {"queue": settings_to_mapping(QueueSettings()), "topic": settings_to_mapping(TopicSettings())}
@@ -74,9 +75,10 @@ class Declarations:
         if "sqs" in body:
             inherited.append(KEEPS_UNMOVED)  # marks a queue that has had an SQS RedrivePolicy
         attributes |= {name: old_attributes[name] for name in inherited if name in old_attributes}
+        attributes |= worker_attributes(old_attributes)
 
         kept = {name: old[name] for name in _KEPT if name in old}
-        given = declared | kept | own | {"attributes": attributes}
+        given = _from_worker(old, declared | own) | declared | kept | own | {"attributes": attributes}
         if _is_stream(body) and given["partitions"] != 1:
             raise BadRequest("a Redis stream needs `partitions: 1`")
         return settings_to_mapping(settings_from(self._kind, given, self._record_limit_bytes))
@@ -88,7 +90,9 @@ class Declarations:
         differs from what those sections and the defaults imply.
         """
         attributes = {
-            key: value for key, value in (settings["attributes"] or {}).items() if key not in _REQUEST_ATTRIBUTES
+            key: value
+            for key, value in without_worker_attributes(settings["attributes"]).items()
+            if key not in _REQUEST_ATTRIBUTES
         }
         kafka_attributes = _with_prefix_removed(attributes, kafka_configs.ATTRIBUTE_PREFIX)
         if kafka_attributes:
@@ -113,8 +117,9 @@ class Declarations:
         hidden = ["attributes", "paused"]
         if self._kind == "topic":
             hidden += SUBSCRIPTION_ONLY
+        from_worker = _from_worker(settings, {})
         for name, value in settings.items():
-            if name not in hidden and value != implied[name]:
+            if name not in hidden and (value != implied[name] or value != from_worker.get(name, value)):
                 body[name] = value
         others = {key: value for key, value in attributes.items() if implied["attributes"].get(key) != value}
         if others:
@@ -213,6 +218,19 @@ class Declarations:
 
 def sqs_queue(name: str, settings: QueueSettings) -> sqs.SqsQueue:
     return sqs.SqsQueue(name, id=0, partitions=1, settings=settings, created_ms=0)
+
+
+def _from_worker(current: Table, given: Table) -> Table:
+    """Return the settings that a worker's code gives a queue. A file that leaves them out does not reset them."""
+    code = declared_by_worker(current.get("attributes"))
+    if code is None:
+        return {}
+    settings = {name: value for name, value in code.items() if name in current and name not in _KEPT}
+    settings = {name: value for name, value in settings.items() if not name.startswith("dead_letter")}
+    if given.get("dead_letter") is None and given.get("dead_letter_exchange") is None:
+        # The target stays as it is, because a worker always needs one, even if its code names none.
+        settings |= {name: value for name, value in current.items() if name.startswith("dead_letter")}
+    return settings
 
 
 def _with_prefix_removed(attributes: Mapping[str, Any], prefix: str) -> Table:

@@ -6,6 +6,7 @@ import os
 import ssl
 import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import suppress
 from copy import copy
 from types import TracebackType
 from typing import Any, Literal
@@ -31,6 +32,7 @@ from plait.client.queues.admin import delete, list_descriptions, read_overview
 from plait.client.queues.queue import Backlog as Backlog
 from plait.client.queues.queue import Queue as Queue
 from plait.client.queues.replies import Replies
+from plait.client.reconcile import belongs_to_worker, declare_beside_worker
 from plait.client.runtime.durations import Duration, seconds
 from plait.client.runtime.event_loop import is_orderly, on_asyncio
 from plait.client.runtime.future import Future
@@ -53,7 +55,9 @@ from plait.client.users import (
     set_password,
 )
 from plait.config.password_file import PasswordFile
-from plait.wire.errors import BadRequest, NotFound, SettingInvalid, WrongKind
+from plait.wire.errors import AlreadyExists, BadRequest, NotFound, SettingInvalid, WrongKind
+from plait.wire.native.features import FEATURE_WORKERS
+from plait.wire.native.fields import TEXT_CHARACTERS_MAX
 from plait.wire.native.requests.core import (
     Change,
     ChangeClusterSettings,
@@ -77,7 +81,7 @@ from plait.wire.native.requests.permissions import (
     ListNamespaces,
 )
 from plait.wire.native.requests.policies import DeletePolicy, ListPolicies, SetPolicy
-from plait.wire.native.requests.queue_admin import Diagnose
+from plait.wire.native.requests.queue_admin import Diagnose, NameClient
 from plait.wire.native.requests.quotas import ListQuotas, SetQuota
 from plait.wire.native.requests.transactions import DescribeTransaction, EndTransaction, Transactions
 from plait.wire.native.requests.users import (
@@ -128,7 +132,8 @@ class Client:
     async def queue(self, /, name: str, *, create: bool = True, **settings: Any) -> Queue:
         """Return the named queue, creating it with `settings` if it does not exist.
 
-        Settings include `lease_ms`, `max_backlog_records`, `overflow`, `dead_letter` and `partitions`.
+        Settings include `lease_ms`, `max_backlog_records`, `overflow`, `dead_letter` and `partitions`. On a
+        worker's queue, a setting is applied if nobody has given it before, and other differences are logged.
 
         Raises NotFound if the queue is missing and `create` is false, AlreadyExists if a given setting differs,
         WrongKind if the name belongs to a topic, NameInvalid or SettingInvalid.
@@ -633,12 +638,29 @@ class Client:
         return _description(await look_up(self._connection, name))
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
-        return self._update_publishers(
-            await self._describe_or_create(kind, name, create, plain_settings(settings))
-        )
+        settings = plain_settings(settings)
+        try:
+            found = await self._describe_or_create(kind, name, create, settings)
+        except AlreadyExists:
+            found = await self._look_up(name)
+            if found.kind != kind or settings.get("exclusive") or not belongs_to_worker(found):
+                raise
+            found = await declare_beside_worker(self, found, settings)
+        return self._update_publishers(found)
+
+    async def _rename(self, name: str) -> None:
+        """Change the name under which operators see this client. A broker of 0.5.0 learns it on a reconnect."""
+        connection = self._connection
+        connection.name = name[:TEXT_CHARACTERS_MAX]
+        if connection.supports(FEATURE_WORKERS):
+            with suppress(BadRequest):  # the client has just moved to such a broker
+                await connection.request(lambda: NameClient(connection.name), Empty)
 
     async def _open_existing(self, name: str) -> Queue | Topic:
-        description = self._update_publishers(await self._look_up(name))
+        return self._handle_for(await self._look_up(name))
+
+    def _handle_for(self, description: Description) -> Queue | Topic:
+        self._update_publishers(description)
         return Queue(self, description, self._replies) if description.kind == "queue" else Topic(self, description)
 
     def _update_publishers(self, description: Description) -> Description:

@@ -59,6 +59,7 @@ def secured(test):
             enable = EnableAuthentication(hash_password(PASSWORD, bytes(16)), bytes(32), False, 0)
             node = await Node.open(environment, NodeSettings(authentication=enable))
             gateway = NativeGateway(environment, node.broker, HOST, NATIVE_PORT)
+            node.broker.overview.gateways["native"] = gateway
             await gateway.start()
             nursery.start_soon(gateway.run)
             client_environment = ClientEnvironment(dial, random, environment.clock.wall_ms)

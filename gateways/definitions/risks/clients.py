@@ -31,6 +31,7 @@ from plait.common.plural import plural
 from plait.wire.errors import SettingInvalid
 from plait.wire.queue_arguments import declared_arguments, given_arguments
 from plait.wire.quotas import CONNECTIONS, NAMESPACE, QUEUES, STORED_BYTES, USER
+from plait.wire.worker_settings import declared_by_worker
 
 
 def refused_clients(plan: Plan, usage: Usage) -> Iterator[Note]:
@@ -108,6 +109,8 @@ def _refused_sdk_declaration(before: State, after: State, declared: Declared) ->
     new = declared.settings_in(after.catalogue)
     if topic is None or old is None or new is None:
         return
+    if "attributes" in declared.settings and declared_by_worker(topic.declared.attributes) is not None:
+        return  # the worker that has created it accepts any settings
     place = before.names.place_of_topic(topic)
     if declared.subscription:
         place = before.names.place_of_subscription(topic.name, declared.subscription)

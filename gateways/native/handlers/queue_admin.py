@@ -1,4 +1,4 @@
-"""Handlers for queue administration: CLAIM, PURGE, REDRIVE, REDRIVES, DIAGNOSE and OVERVIEW."""
+"""Handlers for queue administration: the requests of plait/wire/native/requests/queue_admin.py."""
 
 from __future__ import annotations
 
@@ -8,7 +8,18 @@ from node.broker import NO_LIMIT, RedriveSpec
 from node.broker.overview.pages import page_of
 from plait.wire import Buffer
 from plait.wire.native import responses
-from plait.wire.native.requests.queue_admin import Claim, Diagnose, Overview, Purge, Redrive, Redrives
+from plait.wire.native.requests.queue_admin import (
+    ChangeIf,
+    Claim,
+    Consumers,
+    Diagnose,
+    NameClient,
+    Overview,
+    Purge,
+    Redrive,
+    Redrives,
+)
+from replication.runtime.promise import resolved
 
 
 @handles(Claim)
@@ -53,3 +64,20 @@ def diagnose(session: Session, request: Diagnose, _: memoryview) -> None:
 def overview(session: Session, request: Overview, _: memoryview) -> None:
     page = session.broker.overview.get().map(lambda found: page_of(found, request.kind, request.offset))
     session.reply(request.correlation, page)
+
+
+@handles(ChangeIf)
+def change_if(session: Session, request: ChangeIf, _: memoryview) -> None:
+    promise = session.broker.admin.change(request.name, request.settings, (request.topic_id, request.attributes))
+    session.reply(request.correlation, promise)
+
+
+@handles(NameClient)
+def name_client(session: Session, request: NameClient, _: memoryview) -> None:
+    session.client_name = request.client
+    session.reply_empty(request.correlation, resolved(None))
+
+
+@handles(Consumers)
+def consumers(session: Session, request: Consumers, _: memoryview) -> None:
+    session.reply_list(request.correlation, session.broker.overview.consumers(request.name, request.subscription))

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from node.broker.access.guard import GuardedService
 from node.broker.audit import AuditEntry
-from node.broker.overview.results import ConnectionDetails, ConnectionInfo, Destination, Overview
+from node.broker.overview.results import ClientConsumer, ConnectionDetails, ConnectionInfo, Destination, Overview
 from node.broker.results import Stuck
 from replication.runtime.pacing import paced
 from replication.runtime.promise import Promise, spawn
@@ -44,6 +44,25 @@ class SessionOverview(GuardedService):
             )
 
         return self._broker.overview.connections().map(visible)
+
+    def consumers(self, name: str, subscription: str) -> Promise[list[ClientConsumer]]:
+        """List the consumers on `connections` of one queue or subscription, or of all without their ids."""
+        return spawn(
+            self._broker.tasks, "broker/consumers", self._consumers(self.connections(), name, subscription)
+        )
+
+    async def _consumers(
+        self, connections: Promise[list[ConnectionInfo]], name: str, subscription: str
+    ) -> list[ClientConsumer]:
+        names = self._guard.names
+        listed = []
+        async for connection in paced(self._broker.overview.clock, await connections.wait()):
+            for consumer in connection.consumers:
+                source = names.unqualify(consumer.source), names.unqualify(consumer.subscription)
+                if names.has(consumer.source) and (not name or source == (name, subscription)):
+                    ids = consumer.ids if name else []
+                    listed.append(ClientConsumer(*source, connection.client_name, connection.address, ids))
+        return listed
 
     def connection_details(self, protocol: str) -> Promise[list[ConnectionDetails]]:
         """Like `connections`, for one protocol. A monitoring session gets all of them too."""

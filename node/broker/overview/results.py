@@ -152,6 +152,16 @@ class ConnectionInfo(Struct, frozen=True):
     bytes_sent: int | None = None
 
 
+class ClientConsumer(Struct, frozen=True):
+    """A consumer and its client. The names are those of the session that asks."""
+
+    source: str
+    subscription: str
+    client_name: str
+    address: str
+    ids: list[str]
+
+
 class ConnectionDetails(Struct, frozen=True):
     """A client connection, with what only its gateway can interpret."""
 

@@ -22,13 +22,14 @@ from plait.cli.common.output import print_json, print_line, print_table
 from plait.cli.common.peek import PeekOptions, StateFilter, print_page, show_scan
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.cli.common.warnings import warn_left_out
+from plait.client.queues.admin import list_consumers
 from plait.client.queues.browse import Browsable, State
 
 T = TypeVar("T")
 OpenTarget = Callable[[Client], Awaitable[Browsable]]
 """Opens the queue or shared subscription to inspect."""
 TRACE_COLUMNS = ("time", "event", "consumer", "deliveries", "until", "reason")
-PENDING_COLUMNS = ("consumer", "partition", "first", "last", "messages", "deliveries", "idle_s", "until")
+PENDING_COLUMNS = ("consumer", "partition", "first", "last", "messages", "deliveries", "idle_s", "until", "client")
 Next = Annotated[
     bool, Parameter(name="--next", negative="", help="Show only ready messages, in the order of their delivery.")
 ]
@@ -126,7 +127,9 @@ async def show_pending(client: Client, open_target: OpenTarget, flags: PendingOp
 
     ranges, cursor = await _fetch_pages(fetch_page, flags.max_, flags.after)
     ranges.sort(key=lambda leased: (leased.consumer, leased.partition, leased.first))
-    rows = [_pending_row(leased) for leased in ranges]
+    consumers = await list_consumers(client._connection, target.name, target._subscription) if ranges else []
+    clients = {owner: consumer.client_name or consumer.address for consumer in consumers for owner in consumer.ids}
+    rows = [_pending_row(leased) | {"client": clients.get(leased.consumer)} for leased in ranges]
     if options.json:
         print_json({"pending": rows, "after": cursor})
         return
@@ -148,7 +151,7 @@ def trace(name: QueueName, offset: int, /, *, partition: int = 0, options: Optio
     offset
         Offset of the message, as printed by publish or peek.
     partition
-        Partition of the message.
+        Partition of the message. A dead letter has it in the header plait.dead-letter.partition.
     """
     return show_trace(_queue(name), name, partition, offset, options)
 

@@ -104,7 +104,7 @@ def consume(
         if name is None:
             async with topic.read(partition=reading.partition, to_end=to_end, **read_options) as reader:
                 await printer.print_all(reader)
-        elif reading.shared:
+        elif reading.shared or await _is_only_shared(topic, name, reading):
             durable = False if reading.ephemeral else None  # None is not sent
             create_options = {"from_": start, "filter": read_options["filter"], "durable": durable}
             await _from_shared(topic, name, create_options, printer, follow=not to_end, ack=not no_ack)
@@ -112,6 +112,17 @@ def consume(
             await _from_subscription(topic, name, read_options, printer, reading.group, to_end, ack=not no_ack)
 
     return with_client(options, work)
+
+
+async def _is_only_shared(topic: Topic, name: str, reading: ReadFlags) -> bool:
+    """Return whether `name` is a shared subscription, such as a worker's, and no stream subscription has it."""
+    kinds = {each["kind"] for each in await topic.subscriptions() if each["subscription"] == name}
+    if "shared" not in kinds or "stream" in kinds:
+        return False
+    if reading.group or reading.nearest:
+        flag = "--group" if reading.group else "--nearest"
+        raise WrongKind(f"{name} is a shared subscription, which does not support {flag}; nothing was consumed")
+    return True
 
 
 def _must_wait_for_reader(acknowledges: bool, max_records: int | None) -> bool:

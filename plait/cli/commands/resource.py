@@ -74,7 +74,8 @@ def create(
     settings |= assigned
 
     async def work(client: Client) -> None:
-        created = await (client.queue(name, **settings) if kind == "queue" else client.topic(name, **settings))
+        # Unlike `client.queue`, this also fails if a worker's queue has other settings.
+        created = client._handle_for(await client._describe_or_create(kind, name, True, settings))
         description = await created.describe()
         emit(
             options,

@@ -15,8 +15,9 @@ from plait.cli.common.options import DEFAULT_OPTIONS, IN_SECONDS, Flag, Options
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.server import choose_server
 from plait.cli.common.session import usage_error, with_client
-from plait.cli.top.figures import Figures, Selection, Sort, cells, totals
+from plait.cli.top.figures import Figures, Row, Selection, Sort, cells, columns_for, totals, with_clients
 from plait.client.network.address import redact
+from plait.client.queues.admin import list_consumers
 
 if TYPE_CHECKING:
     from plait.cli.top.screen import Screen
@@ -65,19 +66,19 @@ def top(
     selection, figures = Selection(text, sort, stuck), Figures()
 
     async def print_once(client: Client) -> None:
-        figures.update(await client.overview())
+        figures.update(await _read_rows(client))
         if not figures.rows:  # the cached figures may predate the first queue
             await trio.sleep(CACHE_S)
-            figures.update(await client.overview())
+            figures.update(await _read_rows(client))
         while figures.rows and not figures.has_rates:  # the broker caches its figures
             await trio.sleep(interval)
-            figures.update(await client.overview())
+            figures.update(await _read_rows(client))
         rows = selection.apply(figures.rows)
         if options.json:
             print_json({"totals": totals(rows), "rows": rows[:limit]})
         elif rows:
             table = [cells(row) for row in rows[:limit]]
-            print_table(table, list(table[0]))
+            print_table(table, columns_for(rows[:limit]))
         else:
             print("nothing matches" if figures.rows else "no queues or topics")
 
@@ -119,9 +120,15 @@ async def _keep_updating(client: Client, figures: Figures, screen: Screen, inter
         await trio.sleep(max(interval_s, PAUSE_PER_REQUEST_TIME * min(updated - began, 2)))
 
 
+async def _read_rows(client: Client) -> list[Row]:
+    rows = await client.overview()
+    has_consumers = any(row["consumers"] for row in rows)
+    return with_clients(rows, await list_consumers(client._connection) if has_consumers else [])
+
+
 async def _try_update(client: Client, figures: Figures) -> bool:
     try:
-        figures.update(await client.overview())
+        figures.update(await _read_rows(client))
     except (Unavailable, TimedOut):
         return False
     return True

@@ -50,7 +50,7 @@ class ReadFlags:
 
     subscription: Annotated[
         SubscriptionName | None,
-        Parameter(help="Resume from this subscription's position and save progress to it."),
+        Parameter(help="Resume from this subscription and save progress to it. Joins it if it is a shared one."),
     ] = None
     from_: Annotated[
         str | None,

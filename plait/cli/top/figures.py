@@ -5,15 +5,19 @@ A row is "stuck" if the broker reports a problem that keeps its messages from mo
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from plait.cli.common.output import format_age
 from plait.cli.common.stuck import is_stuck, status_of
+from plait.client.queues.admin import ClientConsumer
 
 Row = dict[str, Any]
-"""A row of `Client.overview`, with `publish_rate` and `consume_rate` per second."""
+"""A row of `Client.overview`, with `publish_rate` and `consume_rate` per second, and `clients`."""
+COLUMNS = ("name", "kind", "in/s", "out/s", "backlog", "leased", "consumers", "oldest", "status", "clients")
+CLIENTS_SHOWN = 3
 Sort = Literal["backlog", "in", "out", "age", "name"]
 SORT_FIELDS: dict[Sort, str] = {
     "backlog": "backlog",
@@ -57,6 +61,22 @@ class Figures:
             if before is not None:
                 self.has_rates = True
             self._rows[key] = row | {rate: _rate(before, row, total) for rate, total in _RATES.items()}
+
+
+def with_clients(rows: Iterable[Row], consumers: Iterable[ClientConsumer]) -> list[Row]:
+    """Add the names of the clients that consume each queue and shared subscription."""
+    names: defaultdict[tuple[str, str, str], set[str]] = defaultdict(set)
+    for consumer in consumers:
+        if consumer.subscription:
+            names["shared", consumer.source, consumer.subscription].add(consumer.client_name)
+        else:
+            names["queue", "", consumer.source].add(consumer.client_name)
+    return [row | {"clients": sorted(names[row["kind"], row["topic"] or "", row["name"]] - {""})} for row in rows]
+
+
+def columns_for(rows: Iterable[Row]) -> Sequence[str]:
+    """Leave out the column of clients if none has a name."""
+    return COLUMNS if any(row.get("clients") for row in rows) else COLUMNS[:-1]
 
 
 def _rate(before: Row | None, row: Row, total: str) -> float | None:
@@ -145,7 +165,13 @@ def cells(row: Row) -> dict[str, Any]:
         "consumers": row["consumers"],
         "oldest": format_age(row["oldest_age_ms"] // 1_000) if row["oldest_age_ms"] else None,
         "status": status_of(row["stuck"], is_known=not _is_unknown(row)),
+        "clients": _first_names(row.get("clients", [])),
     }
+
+
+def _first_names(names: Sequence[str]) -> str | None:
+    shown = ", ".join(names[:CLIENTS_SHOWN])
+    return f"{shown} and {len(names) - CLIENTS_SHOWN} more" if len(names) > CLIENTS_SHOWN else shown or None
 
 
 def whole(rate: float | None) -> int | None:

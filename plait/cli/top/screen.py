@@ -16,17 +16,17 @@ from rich.text import Text
 
 from plait.cli.common.output import format_cell
 from plait.cli.common.stuck import is_stuck
-from plait.cli.top.figures import SORT_FIELDS, Figures, Row, Selection, cells, totals, whole
+from plait.cli.top.figures import COLUMNS, SORT_FIELDS, Figures, Row, Selection, cells, columns_for, totals, whole
 from plait.common.escaping import escape
 from plait.common.plural import plural
 
-COLUMNS = ("name", "kind", "in/s", "out/s", "backlog", "leased", "consumers", "oldest", "status")
 DROPPED_FIRST = ("leased", "kind", "oldest", "consumers", "in/s", "out/s", "status")
 """The order in which columns leave a narrow terminal."""
-LEFT_ALIGNED = ("name", "kind", "status")
+LEFT_ALIGNED = ("name", "kind", "status", "clients")
 GAP = "  "
 NAME_CELLS_MIN = 16
 STATUS_CELLS_MAX = 20
+CLIENTS_CELLS_MIN = 12
 RESIZE_CHECK_S = 0.25
 _KEYS = re.compile(r"\x1b[\[O][0-9;]*[~A-Za-z]|.", re.DOTALL)
 """Matches one key press: an escape sequence, or a single character."""
@@ -135,6 +135,9 @@ class Screen:
         rows = self._rows[self._first : self._first + capacity]
         texts = [{column: format_cell(value) for column, value in cells(row).items()} for row in rows]
         widths = _fit(texts, width)
+        room_for_clients = width - sum(used + len(GAP) for used in widths.values())
+        if "clients" in columns_for(rows) and room_for_clients >= CLIENTS_CELLS_MIN:
+            widths["clients"] = room_for_clients
         lines = [*self._header(), _line({column: column.upper() for column in COLUMNS}, widths, "reverse")]
         for row, text in zip(rows, texts, strict=True):
             lines.append(_line(text, widths, self._style_of(row)))
@@ -153,9 +156,9 @@ def _fit(texts: list[dict[str, str]], width: int) -> dict[str, int]:
 
     `texts` has each row's text by column. Widths are in terminal cells.
     """
-    needed = {column: len(column) for column in COLUMNS}
+    needed = {column: len(column) for column in COLUMNS if column != "clients"}  # they get only what is left
     for text in texts:
-        for column in COLUMNS:
+        for column in needed:
             needed[column] = max(needed[column], cell_len(text[column]))
     widths = needed | {"status": min(needed["status"], STATUS_CELLS_MAX)}
 

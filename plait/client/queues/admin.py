@@ -17,9 +17,9 @@ from plait.client.destination import Description
 from plait.client.network.connection import Connection
 from plait.client.network.metadata import look_up
 from plait.wire.errors import NotFound, SettingInvalid, partial_purge_error
-from plait.wire.native.features import CLAIM_RANGES_MAX
+from plait.wire.native.features import CLAIM_RANGES_MAX, FEATURE_WORKERS
 from plait.wire.native.requests.core import Delete, ListNames
-from plait.wire.native.requests.queue_admin import Claim, Overview, Purge, Redrive, Redrives
+from plait.wire.native.requests.queue_admin import Claim, Consumers, Overview, Purge, Redrive, Redrives
 from plait.wire.native.responses import Described, Empty, Listed
 
 CLAIM_RECORDS = 100
@@ -73,6 +73,29 @@ async def read_overview(connection: Connection, kind: str) -> list[dict[str, Any
         offset += len(page["rows"])
         if not page["more"]:
             return list(rows.values())
+
+
+@dataclass(frozen=True, slots=True)
+class ClientConsumer:
+    """A consumer of a queue or shared subscription, and its client."""
+
+    source: str
+    subscription: str
+    client_name: str
+    address: str
+    ids: Sequence[str]
+    """The values of `PendingRange.consumer` that stand for it."""
+
+
+async def list_consumers(connection: Connection, name: str = "", subscription: str = "") -> list[ClientConsumer]:
+    """List the consumers whose connections the user may see. Without `name`, list all, without their `ids`."""
+    if not connection.supports(FEATURE_WORKERS):  # a broker of 0.5.0
+        return []
+    listed = await connection.request(partial(Consumers, name, subscription), Listed)
+    return [
+        ClientConsumer(row["source"], row["subscription"], row["client_name"], row["address"], row["ids"])
+        for row in listed.items
+    ]
 
 
 async def begin_redrive(

@@ -29,7 +29,9 @@ FEATURE_LAG = "lag"
 """Broker feature: LAG."""
 FEATURE_POSTPONE = "postpone"
 """Broker feature: the action "release" honours `span_ms`, or is refused below feature level 11."""
-BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG, FEATURE_POSTPONE)
+FEATURE_WORKERS = "workers"
+"""Broker feature: CHANGE_IF, NAME_CLIENT and CONSUMERS."""
+BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG, FEATURE_POSTPONE, FEATURE_WORKERS)
 """What the broker advertises, at any feature level."""
 
 ATTEMPT_BITS = 32

@@ -177,7 +177,8 @@ async def test_a_read_only_worker_causes_no_refusal_and_others_restore_the_dead_
     await site.admin.queue("jobs", dead_letter=await site.admin.queue("dead"))
     await (await site.admin.topic("events")).create_subscription("billing", dead_letter="dead")
     worker = await site.user("worker", read=["jobs", "events"])
-    for source in (QueueSource("jobs", "x", {}), SubscriptionSource("events", "billing", "x", "beginning", None)):
+    subscription = SubscriptionSource("events", "billing", "events.billing.dead", "beginning", None)
+    for source in (QueueSource("jobs", "jobs.dead", {}), subscription):
         with structlog.testing.capture_logs() as logs:
             await source.declare(worker)
         assert [each for each in logs if each["log_level"] == "warning"] == []

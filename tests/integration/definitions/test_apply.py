@@ -12,6 +12,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 import plait
 from plait.cli.common.definitions_file import DefinitionsFile, to_yaml
+from plait.wire.worker_settings import declaration
 from tests.integration.backup import scenario
 from tests.integration.backup.scenario import running_nodes
 from tests.integration.brokers import ROOT
@@ -47,6 +48,27 @@ def team(cluster, apply):
 
     with cluster.native(namespace=name) as client:
         yield client, put
+
+
+def test_a_file_changes_only_those_settings_of_a_worker_that_it_names(cluster, team, cli):
+    client, put = team
+    put("queues: {}")
+    code = {"lease_ms": 5_000, "delay_ms": 7}
+    client.queue("jobs", dead_letter=client.queue("jobs.dead"), **code)
+    client.change("jobs", attributes=declaration(code))
+
+    def settings():
+        stored = client.describe("jobs").settings
+        assert stored["attributes"] == declaration(code)
+        return stored["lease_ms"], stored["delay_ms"], stored["dead_letter"]
+
+    put("queues: {jobs: {lease_ms: 30000}}", "--force")
+    assert settings() == (30_000, 7, "jobs.dead")
+    exported = cli("export", server=cluster)
+    assert "lease_ms: 30000" in exported
+    assert "plait.worker" not in exported
+    put("queues: {jobs: {}}", "--force")
+    assert settings() == (5_000, 7, "jobs.dead")
 
 
 def test_the_guides_files_suit_each_protocols_client(tmp_path, apply, cli):

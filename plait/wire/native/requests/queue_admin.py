@@ -1,12 +1,15 @@
-"""Queue administration requests: claim, purge, redrive, diagnose and overview."""
+"""Queue administration requests: claim, purge, redrive, diagnose, overview, and those of workers."""
 
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Any
 
 from plait.wire.native.declaration import Request, request
 from plait.wire.native.features import CLAIM_RANGES_MAX
-from plait.wire.native.fields import I31_MAX, U31, U63, integer, ranges
+from plait.wire.native.fields import I31_MAX, U31, U63, integer, mapping, ranges
 from plait.wire.native.requests.core import POSITIONS, TAG
+
+ATTRIBUTES_MAX = 8_192
+"""More entries than fit into the attributes of a topic or queue."""
 
 
 @request(55, "CLAIM")
@@ -78,3 +81,32 @@ class Overview(Request):
 
     kind: str
     offset: Annotated[int, U31]
+
+
+@request(246, "CHANGE_IF")
+class ChangeIf(Request):
+    """Like CHANGE, but fail with `in_use` if another request has changed the attributes first."""
+
+    name: str
+    settings: dict[str, Any]
+    topic_id: Annotated[int, U63]
+    """The id in the description that the client has read."""
+    attributes: Annotated[dict[str, Any], mapping(ATTRIBUTES_MAX)]
+    """The attributes in that description."""
+
+
+@request(247, "NAME_CLIENT", read_only=True)
+class NameClient(Request):
+    """Replace the display name that the client gave in HELLO."""
+
+    client: str
+
+
+@request(248, "CONSUMERS", read_only=True)
+class Consumers(Request):
+    """List the consumers with their clients' names and addresses, on the connections that the user may see."""
+
+    name: str
+    """A queue or topic. If empty, those of all are listed, without their `ids`."""
+    subscription: str
+    """The shared subscription's name if `name` is a topic, or empty for a queue."""

@@ -65,6 +65,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "compare",
                     "lag",
                     "postpone",
+                    "workers",
                 ],
             },
         )
