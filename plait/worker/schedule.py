@@ -1,12 +1,22 @@
-"""The ticks of a cron expression in a time zone. No I/O and no clock."""
+"""The ticks of a cron expression in a time zone. No I/O and no clock.
+
+cronsim only matches readings of the wall clock. The zone is only asked to convert from UTC, which is the one thing
+that zoneinfo, pytz and dateutil do alike.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import timezone as fixed_offset
 from itertools import takewhile
 
+from plait.client.runtime.instants import offset_at
 from plait.wire.errors import SettingInvalid
+
+SECOND = timedelta(seconds=1)
+DAY = timedelta(days=1)
+"""No zone changes its offset twice in this time, or sets its clocks back by more."""
 
 
 class Schedule:
@@ -23,6 +33,9 @@ class Schedule:
         self.expression = expression
         self.timezone = _zone(timezone)
         self._iterate = CronSim
+        fields = expression.split()
+        self._is_fixed_time = len(fields) == 5 and not any(field.startswith("*") for field in fields[:2])
+        """As in Debian's cron, such a time runs once even if the clocks skip or repeat it."""
         try:
             next(self.after(datetime(2000, 1, 1, tzinfo=UTC)))
         except (CronSimError, StopIteration) as error:
@@ -33,10 +46,57 @@ class Schedule:
 
     def after(self, start: datetime) -> Iterator[datetime]:
         """Yield the ticks after `start`, in order."""
-        for local in self._iterate(self.expression, start.astimezone(self.timezone)):
-            # In the hour that repeats when daylight saving ends, cronsim also returns ticks of the first pass.
-            if (tick := local.astimezone(UTC)) > start:
-                yield (start := tick)
+        latest = start.astimezone(UTC).replace(microsecond=0)
+        position = latest
+        offset = self._offset(position)
+        readings = self._iterate(self.expression, self._reading_covered_at(position))
+        reading = next(readings, None)
+        while reading is not None:
+            tick = max(reading - offset, position)  # a skipped reading runs when the clocks have changed
+            change = self._first_change(position, tick)
+            if change is None:
+                if tick > latest:
+                    yield (latest := tick)
+                position = tick
+                reading = next(readings, None)
+                continue
+            position = change
+            offset = self._offset(change)
+            if not self._is_fixed_time:
+                readings = self._iterate(self.expression, change + offset - SECOND)
+                reading = next(readings, None)
+
+    def local(self, tick: datetime) -> datetime:
+        """Return a tick as the zone's clocks show it. With dateutil, `astimezone` can give a wrong offset."""
+        return tick.astimezone(fixed_offset(self._offset(tick)))
+
+    def _reading_covered_at(self, moment: datetime) -> datetime:
+        """Return the reading of the wall clock after which ticks remain. Readings are labelled as UTC."""
+        reading = moment + self._offset(moment)
+        if self._is_fixed_time and (change := self._first_change(moment - DAY, moment)):
+            return max(reading, change - SECOND + self._offset(change - SECOND))  # the first pass has run
+        return reading
+
+    def _offset(self, moment: datetime) -> timedelta:
+        return offset_at(moment, self.timezone)
+
+    def _first_change(self, start: datetime, end: datetime) -> datetime | None:
+        """Return the first second after `start`, up to `end`, that has another offset."""
+        offset = self._offset(start)
+        low = start
+        high = min(low + DAY, end)
+        while self._offset(high) == offset:
+            if high == end:
+                return None
+            low = high
+            high = min(low + DAY, end)
+        while high - low > SECOND:
+            middle = low + (high - low) // SECOND // 2 * SECOND
+            if self._offset(middle) == offset:
+                low = middle
+            else:
+                high = middle
+        return high
 
     def between(self, start: datetime, end: datetime) -> Iterator[datetime]:
         """Yield the ticks after `start`, up to and including `end`."""

@@ -11,6 +11,7 @@ from typing import Any, TypedDict, cast
 
 from plait.client.messages.values import CONTENT_TYPE, encode_text
 from plait.client.runtime.durations import Duration, seconds
+from plait.client.runtime.instants import unix_ms
 from plait.wire.batch.priority import PreparedHeaders
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import CORRELATION_ID, REPLY_TO, TIME_MS_MAX, Delivery
@@ -100,7 +101,7 @@ def duration_ms(name: str, duration: Duration | None, max_ms: int = TIME_MS_MAX)
 
 def _time_ms(when: datetime | None) -> int:
     """Convert to Unix milliseconds. 0 means unset, so times before 1970 become 1."""
-    return 0 if when is None else max(1, round(when.timestamp() * 1_000))
+    return 0 if when is None else max(1, round(unix_ms(when)))
 
 
 _NAMES = sorted(DeliveryOptions.__annotations__)

@@ -17,6 +17,7 @@ from plait.client.messages.values import Text, encode_text
 from plait.client.network.connection import Connection
 from plait.client.network.metadata import current_partition_count, look_up
 from plait.client.runtime.durations import Duration, seconds
+from plait.client.runtime.instants import unix_ms
 from plait.wire.batch import Record
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import PRIORITY_MAX
@@ -334,4 +335,4 @@ def _parse_cursor(after: str) -> tuple[int, int, int]:
 
 
 def _ms(when: datetime) -> int:
-    return max(0, round(when.timestamp() * 1_000))
+    return max(0, round(unix_ms(when)))

@@ -17,6 +17,7 @@ from anyio.lowlevel import checkpoint
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, closed_error
 from plait.client.network.metadata import PinnedTopic
+from plait.client.runtime.instants import unix_ms
 from plait.client.topics.fetcher import Chunk, Fetcher
 from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 from plait.wire.filters import Filter
@@ -375,7 +376,7 @@ def encode_position(position: Position) -> tuple[str | int, int]:
             raise BadRequest(
                 "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
             )
-        return "beginning", max(0, int(position.timestamp() * 1000))
+        return "beginning", max(0, int(unix_ms(position)))
     if position in ("beginning", "end") or (type(position) is int and position >= 0):
         return position, -1
     raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {position!r}.')
