@@ -19,7 +19,7 @@ would be dead-lettered back into such a queue, it is in a cycle, and is not sent
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -32,9 +32,20 @@ from node.delivery.record_state import OVERFLOW, REASONS, DeadLetterRange, Recor
 from node.records.cache import RecordCache
 from node.state.routed_dead_letters import OutboxEntry, RoutedDeadLetters
 from plait.wire.batch import BatchBuilder, Record, RecordRun, iterate_run, positions
+from plait.wire.batch.builder import packed_headers
 from plait.wire.batch.checks import TIMESTAMP_MS_MAX
+from plait.wire.batch.varint import varint
 from plait.wire.errors import BadRequest, BatchInvalid
-from plait.wire.headers.dead_letters import ERROR, SUBSCRIPTION, Death, died, shorten_error, unseen_deaths
+from plait.wire.headers.dead_letters import (
+    EARLIER_PARTITIONS,
+    ERROR,
+    PARTITION,
+    SUBSCRIPTION,
+    Death,
+    died,
+    shorten_error,
+    unseen_deaths,
+)
 from plait.wire.headers.delivery import ONCE, read_delivery
 from replication.machine.interface import Range
 from replication.runtime.empty_deque import EMPTY_DEQUE
@@ -66,6 +77,10 @@ MOVE_BYTES = 1 << 20
 """The size at which a batch of dead letters is closed. Its last record may exceed this."""
 # A batch's contents must depend only on these two limits and the log, because the target recognizes a retry by its
 # first and last sequence numbers.
+UNCOUNTED_HEADERS = (PARTITION, EARLIER_PARTITIONS)
+"""A leader of 0.5.0 adds no such headers to a dead letter. They do not count toward MOVE_BYTES, so that the
+leaders of both versions close a batch after the same record.
+"""
 YIELD_HEADERS_MIN = 32
 """Packing a dead letter with at least this many headers yields to the event loop."""
 ERRORS_BYTES_MAX = 2 << 20
@@ -353,6 +368,7 @@ class DeadLetterSource(Struct, frozen=True):
     """The Raft group. For a subscription, the caller adds `subscription id << GROUP_BITS` to it."""
     subscription: str = ""
     """For a topic, the subscription that dead-lettered the records."""
+    partition: int = 0
 
 
 StateLookup = Callable[[int], RecordState]
@@ -433,7 +449,15 @@ def with_death(
     """
     first_delivery_ms = state.first_delivery_ms if state.deliveries else 0
     reason = REASONS[entry.reason]
-    event = Death(reason, origin.queue, record.offset, state.deliveries, entry.log_time_ms, first_delivery_ms)
+    event = Death(
+        reason,
+        origin.queue,
+        record.offset,
+        state.deliveries,
+        entry.log_time_ms,
+        first_delivery_ms,
+        origin.partition,
+    )
     earlier_unseen = max(0, len(unseen) - 1)  # without `origin` itself
     headers = list(died(kept_headers(record), event, earlier_unseen))
     if origin.subscription:
@@ -466,7 +490,9 @@ async def pack_dead_letters(
             headers.append(counts_header(counted(read_counts(record.headers), event)))
         return headers
 
-    return await pack_head(source, outbox, producer_of(origin.group, target), dead_letter_headers)
+    return await pack_head(
+        source, outbox, producer_of(origin.group, target), dead_letter_headers, uncounted=UNCOUNTED_HEADERS
+    )
 
 
 async def pack_head(
@@ -476,6 +502,7 @@ async def pack_head(
     headers: Callable[[Record], Headers | None],
     *,
     restamp: bool = False,
+    uncounted: Collection[str] = (),
 ) -> tuple[bytes, Range]:
     """Build the outbox producer's next batch, and return it with the offsets it covers.
 
@@ -483,7 +510,7 @@ async def pack_head(
     only sent records, or only skipped ones. In the second case, the batch is empty.
 
     The producer must have sent nothing else to the target. With `restamp`, a record's timestamp becomes the time
-    at which it entered the outbox. Raises StorageDamaged.
+    at which it entered the outbox. The headers in `uncounted` do not fill the batch. Raises StorageDamaged.
     """
     head = outbox.head()
     offset = head.first
@@ -492,7 +519,8 @@ async def pack_head(
     builder = BatchBuilder(
         producer_id=producer_id, producer_epoch=counters.epoch, base_sequence=counters.moved % SEQUENCES
     )
-    while offset <= head.last and builder.size_bytes < MOVE_BYTES:
+    limit_bytes = MOVE_BYTES
+    while offset <= head.last and builder.size_bytes < limit_bytes:
         records, first_uncached = _cached_records(source, offset, head.last)
         for record in records:
             new_headers = headers(record)
@@ -504,17 +532,31 @@ async def pack_head(
                 return batch, (head.first, offset - 1)
             if new_headers is not None:
                 timestamp_ms = head.log_time_ms if restamp else record.timestamp_ms
+                before_bytes = builder.size_bytes
                 builder.append(record.value, record.key, new_headers, timestamp_ms=timestamp_ms)
+                limit_bytes += bytes_added_by(uncounted, new_headers, builder.size_bytes - before_bytes)
                 if len(new_headers) >= YIELD_HEADERS_MIN:
                     await trio.lowlevel.checkpoint()
             offset = record.offset + 1
-            if builder.size_bytes >= MOVE_BYTES:
+            if builder.size_bytes >= limit_bytes:
                 break
         # If the batch has room and the rest of the head is not cached, load it for the next round.
-        if builder.size_bytes < MOVE_BYTES and first_uncached <= head.last:
+        if builder.size_bytes < limit_bytes and first_uncached <= head.last:
             await source.load(first_uncached)
     batch = builder.build() if sending else b""
     return batch, (head.first, offset - 1)
+
+
+def bytes_added_by(names: Collection[str], headers: Headers, record_bytes: int) -> int:
+    """Return how much shorter an encoded record with `headers` would be without those in `names`."""
+    added = [header for header in headers if header[0] in names]
+    if not added:
+        return 0
+    # The record starts with its length, and its headers with their count. Both numbers can get shorter too.
+    length = next(size for size in range(record_bytes, 0, -1) if size + len(varint(size)) == record_bytes)
+    length -= len(packed_headers(added)) - len(varint(len(added)))
+    length -= len(varint(len(headers))) - len(varint(len(headers) - len(added)))
+    return record_bytes - length - len(varint(length))
 
 
 async def read_records(source: RecordCache, first: int, last: int) -> Iterable[Record]:

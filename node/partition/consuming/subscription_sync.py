@@ -320,7 +320,7 @@ class SubscriptionSync:
             default_target = target if target and not subscription.settings_version else ""
             source_id = (subscription_id << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
             mover = DeadLetterMover(
-                DeadLetterSource(topic.name, source_id, subscription.name),
+                DeadLetterSource(topic.name, source_id, subscription.name, self._number),
                 default_target,
                 subscribed,
                 RecordCache(self._log, context.tasks),

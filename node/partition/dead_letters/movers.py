@@ -62,7 +62,7 @@ class Movers:
         self._dead_letters: DeadLetterMover | None = None
         self._exchange: ExchangeMover | None = None
         self._context = context
-        self._origin = DeadLetterSource(topic.name, topic.groups[number])
+        self._origin = DeadLetterSource(topic.name, topic.groups[number], partition=number)
         self._state = state
         self._log = log
         self._term = 0  # 0 while this replica does not lead

@@ -3,11 +3,14 @@
 The headers `reason`, `queue`, `offset` and so on describe the latest event. `earlier` lists previous events, one
 per line, newest first. Its fields are separated by spaces, so a queue name's spaces, newlines and percent signs
 are percent-encoded there. A redriven message keeps these headers.
+
+The partitions of the earlier events have a header of their own, because 0.5.0 ignores a line with a seventh field.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain, repeat
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
@@ -21,6 +24,9 @@ DELIVERIES = PREFIX + "deliveries"
 TIME = PREFIX + "time"
 FIRST_DELIVERY = PREFIX + "first-delivery"
 EARLIER = PREFIX + "earlier"
+PARTITION = PREFIX + "partition"
+EARLIER_PARTITIONS = PREFIX + "earlier-partitions"
+"""The partition of each line of `earlier`, or "-" if it is unknown, separated by spaces."""
 SUBSCRIPTION = PREFIX + "subscription"
 """Header naming the shared subscription that last dead-lettered a topic's message."""
 ERROR = PREFIX + "error"
@@ -29,13 +35,14 @@ UNSEEN = PREFIX + "unseen"
 """Header counting dead-letter events since the last delivery or the publish. Omitted if fewer than two."""
 
 _NAMES = (REASON, QUEUE, OFFSET, DELIVERIES, TIME, FIRST_DELIVERY)
-"""Header names in the order of Death's fields, which is also the field order in an `earlier` line."""
+"""Header names in the order of Death's first fields, which is also the field order in an `earlier` line."""
 EARLIER_DEATHS_MAX = 10
 """Maximum earlier events kept per message. The oldest are dropped."""
 WORD_BYTES_MAX = QUALIFIED_NAME_BYTES_MAX
 """Maximum size of a field in an earlier event, before percent-encoding."""
 ERROR_BYTES_MAX = 2_048
 """Maximum size of the error text of a reject, in UTF-8."""
+_PARTITION_DIGITS_MAX = 9
 _OMITTED = " [...] "
 
 Headers = Sequence[tuple[str, bytes | None]]
@@ -54,13 +61,15 @@ class Death(NamedTuple):
     """When the message was dead-lettered, in Unix milliseconds."""
     first_delivery_ms: int = 0
     """When that queue first delivered the message, or 0 if it never did."""
+    partition: int | None = None
+    """The partition that has `offset`, or None if a broker before 0.6.0 has dead-lettered the message."""
 
     def headers(self) -> list[tuple[str, bytes]]:
         """Encode the event as message headers."""
         return [
             (name, str(value).encode())
-            for name, value in zip(_NAMES, self, strict=True)
-            if name != FIRST_DELIVERY or value
+            for name, value in zip((*_NAMES, PARTITION), self, strict=True)
+            if value is not None and (name != FIRST_DELIVERY or value)
         ]
 
 
@@ -70,8 +79,11 @@ def died(headers: Headers, death: Death, unseen_before: int = 0) -> list[tuple[s
     `unseen_before` counts the immediately preceding events after which the message was never delivered.
     """
     kept = [header for header in headers if not header[0].startswith(PREFIX)]
-    lines = _lines(headers)[:EARLIER_DEATHS_MAX]
-    earlier = [(EARLIER, b"\n".join(b" ".join(map(_quote, line)) for line in lines))] if lines else []
+    events = _events(headers)[:EARLIER_DEATHS_MAX]
+    earlier = [(EARLIER, b"\n".join(b" ".join(map(_quote, line)) for line, _ in events))] if events else []
+    if any(partition is not None for _, partition in events):
+        partitions = (b"-" if partition is None else b"%d" % partition for _, partition in events)
+        earlier.append((EARLIER_PARTITIONS, b" ".join(partitions)))
     unseen = [(UNSEEN, str(unseen_before + 1).encode())] if unseen_before else []
     return [*kept, *death.headers(), *unseen, *earlier]
 
@@ -91,10 +103,12 @@ def read_deaths(headers: Headers, namespace: str = "") -> list[Death]:
     If given, `namespace` is stripped from the queue names.
     """
     prefix = f"{namespace}." if namespace else ""
-    return [
-        Death(_text(reason), _text(queue).removeprefix(prefix), *map(_number, numbers))
-        for reason, queue, *numbers in _lines(headers)
-    ]
+    deaths = []
+    for (reason, queue, *numbers), partition in _events(headers):
+        offset, deliveries, time_ms, first_delivery_ms = map(_number, numbers)
+        name = _text(queue).removeprefix(prefix)
+        deaths.append(Death(_text(reason), name, offset, deliveries, time_ms, first_delivery_ms, partition))
+    return deaths
 
 
 def unseen_deaths(headers: Headers) -> list[Death]:
@@ -105,14 +119,23 @@ def unseen_deaths(headers: Headers) -> list[Death]:
     return deaths[: max(1, _number(dict(headers).get(UNSEEN) or b""))]
 
 
-def _lines(headers: Headers) -> list[list[bytes]]:
-    """Return the six raw fields of each dead-letter event, newest first."""
+def _events(headers: Headers) -> list[tuple[list[bytes], int | None]]:
+    """Return the six raw fields and the partition of each dead-letter event, newest first."""
     values = {name: value or b"" for name, value in headers if name.startswith(PREFIX)}
     if REASON not in values:
         return []
     fields = [values.get(name, b"")[:WORD_BYTES_MAX] or b"0" for name in _NAMES]
     lines = (line.split(b" ") for line in values.get(EARLIER, b"").split(b"\n")[:EARLIER_DEATHS_MAX])
-    return [fields, *(list(map(_unquote, line)) for line in lines if len(line) == len(_NAMES))]
+    partitions = values.get(EARLIER_PARTITIONS, b"").split(b" ", EARLIER_DEATHS_MAX)
+    events = [(fields, _partition(values.get(PARTITION, b"")))]
+    for line, partition in zip(lines, chain(partitions, repeat(b"")), strict=False):
+        if len(line) == len(_NAMES):
+            events.append((list(map(_unquote, line)), _partition(partition)))
+    return events
+
+
+def _partition(field: bytes) -> int | None:
+    return int(field) if len(field) <= _PARTITION_DIGITS_MAX and field.isdigit() else None
 
 
 def _quote(field: bytes) -> bytes:

@@ -23,6 +23,29 @@ async def ended(queue: plait.Queue, offset: int) -> str:
             await anyio.sleep(0.02)
 
 
+@pytest.mark.parametrize("route", ["queue", "exchange", "subscription"])
+async def test_dead_letter_leads_to_its_own_trace(plait_broker: PlaitBroker, route: str) -> None:
+    async with plait_broker.connect() as client:
+        dead = await client.queue("dead")
+        source: Any
+        if route == "subscription":
+            orders: Any = await client.topic("orders", partitions=3)
+            await orders.create_subscription("billing", dead_letter="dead")
+            source = orders.shared_subscription("billing")
+        elif route == "exchange":
+            target: Any = {"dead_letter_exchange": "", "dead_letter_routing_key": "dead"}
+            source = orders = await client.queue("orders", partitions=3, **target)
+        else:
+            source = orders = await client.queue("orders", partitions=3, dead_letter="dead")
+        await orders.publish("bad", partition=2, headers={"plait.dead-letter.partition": "1"})
+        (message,) = await source.receive()
+        await message.reject()
+        (letter,) = await dead.receive()
+        (death,) = letter.deaths
+        assert (death.partition, letter.headers["plait.dead-letter.partition"]) == (2, b"2")
+        assert "given-up" in [event.what for event in (await source.trace(death.partition, death.offset)).events]
+
+
 async def test_expiry_cycle_is_dropped_after_one_round(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         settings: dict[str, Any] = {"expired": "dead-letter", "message_ttl_ms": 1}

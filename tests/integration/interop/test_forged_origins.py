@@ -31,6 +31,7 @@ FORGED = [
     {"sqs.id": b"an id"},
     {"plait.exchange": b"payments"},
     DEAD | {"plait.dead-letter.queue": b"payroll"},
+    DEAD | {"plait.dead-letter.queue": b"payroll", "plait.dead-letter.partition": b"1"},
     DEAD | {"plait.dead-letter.queue": b"open.a", "plait.dead-letter.earlier": b"rejected payroll 0 0 0 0"},
 ]
 TRUE = [

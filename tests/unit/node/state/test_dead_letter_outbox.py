@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from itertools import product
 from struct import pack_into
 from typing import Any, TypeVar, cast
 
@@ -119,6 +120,34 @@ def test_restored_outbox_behaves_identically(before: list[Range], moves: int, af
         assert outbox.complete(*moved)
 
 
+@pytest.mark.parametrize("value_bytes", [0, 7_950, 8_000])
+def test_batch_closes_where_a_leader_without_partition_headers_closes_it(value_bytes: int) -> None:
+    def record_bytes(value: bytes, headers: list[tuple[str, bytes]]) -> int:
+        builder = BatchBuilder()
+        empty_bytes = builder.size_bytes
+        builder.append(value, None, headers, timestamp_ms=1)
+        return builder.size_bytes - empty_bytes
+
+    added = [(name, b"12") for name in outbox_module.UNCOUNTED_HEADERS]
+    for count, more_bytes in product((0, 62, 63), range(90)):  # across the sizes at which a varint grows
+        value, old = bytes(value_bytes + more_bytes), [("a", b"")] * count
+        new_bytes = record_bytes(value, old + added)
+        added_bytes = outbox_module.bytes_added_by(outbox_module.UNCOUNTED_HEADERS, old + added, new_bytes)
+        assert new_bytes - added_bytes == record_bytes(value, old)
+
+
+async def test_partition_header_does_not_shorten_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(outbox_module, "MOVE_BYTES", 2_000)
+    _, source = source_of(*[b"a"] * 50)
+    outbox = Outbox()
+    put(outbox, [(0, 49)])
+    _, moved = await pack_dead_letters(source, outbox, LETTER, never_delivered)
+    monkeypatch.setattr(outbox_module, "Death", lambda *fields: Death(*fields[:6]))  # as in 0.5.0
+    batch, moved_before = await pack_dead_letters(source, outbox, LETTER, never_delivered)
+    assert b"partition" not in batch
+    assert moved == moved_before != (0, 49)
+
+
 async def test_batch_has_origin_headers_and_continues_the_sequence() -> None:
     _, source = source_of(b"a", b"b", b"c")
     outbox = Outbox()
@@ -133,6 +162,7 @@ async def test_batch_has_origin_headers_and_continues_the_sequence() -> None:
     assert dict(records[1].headers) == {
         "plait.dead-letter.reason": b"overflow",
         "plait.dead-letter.queue": b"jobs",
+        "plait.dead-letter.partition": b"0",
         "plait.dead-letter.offset": b"2",
         "plait.dead-letter.deliveries": b"0",
         "plait.dead-letter.time": b"5000",

@@ -34,6 +34,25 @@ def test_first_dead_letter_event_is_recorded_in_headers() -> None:
     assert read_deaths([("mine", b"1")]) == []
 
 
+def test_each_event_keeps_its_partition_beside_those_of_an_older_broker() -> None:
+    events = [FIRST._replace(partition=partition) for partition in (3, None, 0, 12)]
+    headers: list[tuple[str, bytes | None]] = []
+    for event in events:
+        headers = died(headers, event)
+    assert read_deaths(headers) == events[::-1]
+    lines = (dict(headers)[EARLIER] or b"").split(b"\n")
+    assert [len(line.split(b" ")) for line in lines] == [6] * 3, "0.5.0 reads only such lines"
+
+
+@given(st.binary(max_size=20) | st.just(b"9" * 5_000), st.binary(), st.booleans())
+def test_forged_partitions_do_not_reach_a_new_event(partition: bytes, earlier: bytes, has_event: bool) -> None:
+    forged = [(PREFIX + "partition", partition), (PREFIX + "earlier-partitions", earlier)]
+    assert read_deaths(forged) == []
+    headers = died([*(FIRST.headers() if has_event else ()), *forged], SECOND._replace(partition=2))
+    assert [value for name, value in headers if name == PREFIX + "partition"] == [b"2"]
+    assert len(dict(headers).get(PREFIX + "earlier-partitions") or b"") < 10
+
+
 def test_dead_letter_history_is_bounded() -> None:
     headers = died(died([], FIRST), SECOND)
     assert read_deaths(headers) == [SECOND, FIRST]
