@@ -79,7 +79,11 @@ if TYPE_CHECKING:
     from plait.wire.errors import WrongKind as WrongKind
     from plait.wire.filters import Filter as Filter
     from plait.worker.app import Worker as Worker
-    from plait.worker.handler import Reject as Reject
+    from plait.worker.attempt import Attempt as Attempt
+    from plait.worker.attempt import Postpone as Postpone
+    from plait.worker.attempt import ProcessFailed as ProcessFailed
+    from plait.worker.attempt import Reject as Reject
+    from plait.worker.attempt import TimeLimitExceeded as TimeLimitExceeded
     from plait.worker.hooks import HandlerFailure as HandlerFailure
 
 _EXPORTS = {
@@ -138,7 +142,7 @@ _EXPORTS = {
     "plait.wire.filters": ("Filter",),
     "plait.client.queues.replies": ("RequestFailed",),
     "plait.worker.app": ("Worker",),
-    "plait.worker.handler": ("Reject",),
+    "plait.worker.attempt": ("Attempt", "Postpone", "ProcessFailed", "Reject", "TimeLimitExceeded"),
     "plait.worker.hooks": ("HandlerFailure",),
 }
 _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}

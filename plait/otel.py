@@ -22,7 +22,7 @@ except ModuleNotFoundError as error:
 from plait import blocking
 from plait.client.destination import Destination
 from plait.client.exchange import Exchange
-from plait.client.messages.types import Headers, Leased, Message, Received, header_pairs
+from plait.client.messages.types import Headers, Message, Received, header_pairs
 from plait.client.publishing.bulk import Publishable, check_many, encode_one
 from plait.client.publishing.producer import Producer
 from plait.client.queues.queue import Queue
@@ -30,7 +30,7 @@ from plait.client.transaction import Transaction
 from plait.version import __version__
 from plait.wire.reply_queues import REPLY_PREFIX
 from plait.worker.cron import TimerSource
-from plait.worker.runner import Runner
+from plait.worker.processor import Processor, Run
 from plait.worker.sources import SubscriptionSource
 
 Method = Callable[..., Any]
@@ -258,17 +258,18 @@ def _client_span(operation: str, destination: Callable[[Any], str]) -> Callable[
 
 
 def _process(original: Method) -> Method:
-    async def process(self: Runner, message: Leased) -> None:
-        source = self._source
+    async def process(self: Processor, run: Run) -> None:
+        message = run.message
+        source = self.source
         if isinstance(source, TimerSource):  # each timer message leads to the next, so its trace would not end
-            await original(self, message)
+            await original(self, run)
             return
         names = (source.topic, source.name) if isinstance(source, SubscriptionSource) else (source.name, "")
         token = context.attach(context.Context())  # a span around `serve` is not the parent of every message
         try:
             with process_span(names[0], message, subscription=names[1]) as span:
                 span.set_attribute("messaging.plait.deliveries", message.deliveries)
-                await original(self, message)
+                await original(self, run)
         finally:
             context.detach(token)
 
@@ -276,9 +277,9 @@ def _process(original: Method) -> Method:
 
 
 def _report(original: Method) -> Method:
-    async def report(self: Runner, message: Leased, attempt: int, error: BaseException, **options: Any) -> None:
+    async def report(self: Processor, run: Run, error: BaseException, **options: Any) -> None:
         _record_error(trace.get_current_span(), error)
-        await original(self, message, attempt, error, **options)
+        await original(self, run, error, **options)
 
     return report
 
@@ -293,6 +294,6 @@ _WRAPPERS: Mapping[tuple[type, str], Callable[[Method], Method]] = {
     (Producer, "flush"): _client_span("flush", lambda producer: producer._accumulator.name),
     (Transaction, "commit"): _client_span("commit", lambda transaction: ""),
     (Queue, "request"): _client_span("request", lambda queue: queue.name),
-    (Runner, "_process"): _process,
-    (Runner, "_report"): _report,
+    (Processor, "process"): _process,
+    (Processor, "_report"): _report,
 }

@@ -11,6 +11,8 @@ from contextlib import suppress
 from typing import Any, Generic, TypeVar, overload
 from weakref import WeakSet
 
+import anyio
+
 from plait.client.network.connection import closed_error
 from plait.client.runtime.event_loop import declare_asyncio
 
@@ -159,7 +161,7 @@ class Inbox(Generic[T]):
         self._items: deque[T] = deque()
         self._scheduled = False
         self._error: BaseException | None = None
-        self._lock = asyncio.Lock()  # one drain at a time preserves order
+        self._lock = anyio.Lock()  # one drain at a time preserves order
 
     def put(self, item: T) -> None:
         """Enqueue an item, blocking at INBOX_ITEMS_MAX. Raises Closed, or the error of an earlier item."""
@@ -197,7 +199,7 @@ class Inbox(Generic[T]):
 
     async def _gather(self) -> None:
         self._portal.inboxes.add(self)
-        await asyncio.sleep(INBOX_LINGER_S)
+        await anyio.sleep(INBOX_LINGER_S)
         self._scheduled = False  # reset first, so that later items schedule another drain
         await self.drain()
 

@@ -118,6 +118,8 @@ class Client:
         self._closing: Future[None] | None = None
         self._closed = threading.Event()
         self._replies = Replies(connection, self._accumulators, self.queue)
+        self._connect_arguments: Mapping[str, Any] = {}
+        """With these, a process of a worker's pool opens a client like this one."""
 
     @property
     def cluster_id(self) -> str:
@@ -751,6 +753,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             raise BadRequest(f"`rack` must be a string, got {rack!r:.100}.")
         if not isinstance(namespace, str | None) or not isinstance(name, str | None):
             raise BadRequest(f"`namespace` and `name` must be strings, got {namespace!r:.100} and {name!r:.100}.")
+        self._arguments = {parameter: value for parameter, value in locals().items() if parameter != "self"}
         timeout_s = seconds(deadline_s)
         self._connect_timeout_s = seconds(connect_timeout_s)
         self._client: Client | None = None
@@ -823,6 +826,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         return await self._connected(client)
 
     async def _connected(self, client: Client) -> Client:
+        client._connect_arguments = self._arguments
         try:
             await client._connection.wait_until_up(self._connect_timeout_s)
         except BaseException as error:

@@ -20,7 +20,7 @@ from plait.django.messages import TaskCall, find_task
 from plait.wire.errors import NotFound
 
 BROKER_OPTIONS = ("ADDRESS", "NAMESPACE")
-HANDLER_OPTIONS = ("CONCURRENCY", "MAX_ATTEMPTS", "BACKOFF_S", "BACKOFF_MAX_S")
+HANDLER_OPTIONS = ("CONCURRENCY", "MAX_ATTEMPTS", "BACKOFF_S", "BACKOFF_MAX_S", "TIMEOUT_S", "DECODE_GRACE_S")
 OPTIONS = (*BROKER_OPTIONS, "DEADLINE_S", *HANDLER_OPTIONS)
 PRIORITY_STEPS = (-49, -9, 0, 1, 2, 5, 10, 50, 100)
 """The lowest Django priority of each of Plait's priorities 1 to 9. The steps are finest near the default, 0."""

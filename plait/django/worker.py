@@ -5,27 +5,29 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from functools import partial
-from inspect import iscoroutinefunction
+from inspect import isasyncgen, isawaitable, isgenerator
 from traceback import format_exception
 from typing import Any
 
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
+import django
 from django.core.exceptions import ImproperlyConfigured
-from django.db import close_old_connections, connections, reset_queries
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
-from plait import blocking
 from plait.client.client import Client
 from plait.django.backend import HANDLER_OPTIONS, PlaitBackend
 from plait.django.framework import InvalidTask, base, normalize_json, signals, task_backends
 from plait.django.messages import TaskCall, find_task
 from plait.wire.errors import SettingInvalid
 from plait.worker.app import Worker
-from plait.worker.handler import Reject
+from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject
+from plait.worker.django_connections import with_own_connections
+from plait.worker.executors import awaited
+from plait.worker.registry import Registry
+from plait.worker.service import STOP_POLL_S
 
 
 def create_worker(backend: str = "default", queues: Iterable[str] = (), **options: Any) -> Worker:
@@ -43,6 +45,7 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
         raise ImproperlyConfigured(f"Queue {min(unknown)!r} is not among the QUEUES of TASKS[{backend!r}].")
     autodiscover_modules("tasks")
     app = Worker()
+    app._registry.rebuild = partial(_rebuild, backend, sorted(names), options)
     if (namespace := found.options.get("NAMESPACE")) is not None:
 
         @app.on_startup
@@ -58,11 +61,17 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
     return app
 
 
+def _rebuild(backend: str, queues: list[str], options: dict[str, Any]) -> Registry:
+    """Runs in a process of the pool, which has this process's DJANGO_SETTINGS_MODULE."""
+    django.setup()
+    return create_worker(backend, queues, **options)._registry
+
+
 def _handler(backend: PlaitBackend, queue: str) -> Any:
-    def django_task(call: TaskCall, message: blocking.Leased) -> None:
+    def django_task(call: TaskCall, attempt: Attempt) -> None:
         task = find_task(call.task)
-        if task is None:  # retried, because a newer worker may have it
-            raise LookupError(f"{call.task!r} is not a task in a module that this worker has imported.")
+        if task is None:
+            raise NotUnderstood(f"{call.task!r} is not a task in a module that this worker has imported.")
         try:
             task = task.using(
                 priority=call.priority, queue_name=queue, run_after=call.run_after, backend=backend.alias
@@ -71,18 +80,13 @@ def _handler(backend: PlaitBackend, queue: str) -> Any:
             raise Reject(str(error)) from error
         result = call.result(task)
         # Django counts attempts by these ids, and the broker does not keep the earlier ones.
-        result.worker_ids.extend([""] * (message.deliveries - 1) + [f"{socket.gethostname()}:{os.getpid()}"])
-        reset_queries()  # as Django does around a request
-        close_old_connections()
-        try:
-            _run(type(backend), result)
-        finally:
-            close_old_connections()
+        result.worker_ids.extend([""] * (attempt.number - 1) + [f"{socket.gethostname()}:{os.getpid()}"])
+        _run(type(backend), result, attempt)
 
     return django_task
 
 
-def _run(sender: type[PlaitBackend], result: base.TaskResult[Any]) -> None:
+def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Attempt) -> None:
     """Make one attempt. A failing signal receiver is logged, so that it cannot repeat a task that succeeded."""
     update = partial(object.__setattr__, result)  # it is frozen
     update("status", base.TaskResultStatus.RUNNING)
@@ -97,9 +101,14 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any]) -> None:
 
     context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
-        call = partial(result.task.func, *context, *result.args, **result.kwargs)
-        # Task.call would run a coroutine in a thread that is joined at exit, and so outlast the drain timeout.
-        value = asyncio.run(_call_async(call)) if iscoroutinefunction(result.task.func) else call()
+        value = result.task.func(*context, *result.args, **result.kwargs)
+        if isawaitable(value):  # also from an async function behind a sync decorator
+            # Task.call would run it in a thread that is joined at exit, and so outlast the drain timeout.
+            value = asyncio.run(_await_until_stopped(value, attempt))
+        if isgenerator(value) or isasyncgen(value):
+            raise TypeError(f"Task {result.task.name} returned a generator, which has not run. Remove `yield`.")
+    except Postpone:
+        raise
     except BaseException as error:
         path = f"{type(error).__module__}.{type(error).__qualname__}"
         result.errors.append(base.TaskError(exception_class_path=path, traceback="".join(format_exception(error))))
@@ -110,10 +119,9 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any]) -> None:
     finish(base.TaskResultStatus.SUCCESSFUL)
 
 
-async def _call_async(call: Callable[[], Awaitable[Any]]) -> Any:
-    """Give the task's ORM calls a thread of their own, as an ASGI request has, and close its connections."""
-    async with ThreadSensitiveContext():
-        try:
-            return await call()
-        finally:
-            await sync_to_async(connections.close_all)()
+async def _await_until_stopped(awaitable: Awaitable[Any], attempt: Attempt) -> Any:
+    task = asyncio.create_task(with_own_connections(partial(awaited, awaitable)))
+    while not task.done() and not attempt.should_stop:
+        await asyncio.wait([task], timeout=STOP_POLL_S)
+    task.cancel()
+    return await task

@@ -17,11 +17,12 @@ import msgspec
 from plait.client.client import Client, Queue
 from plait.client.messages.types import Leased
 from plait.client.messages.values import JSON
-from plait.worker.runner import Policy, logger
+from plait.worker.logs import logger
+from plait.worker.options import Policy
 from plait.worker.schedule import Schedule
 from plait.worker.sources import Declared, QueueSource
 
-TIMER_POLICY = Policy(concurrency=1, max_attempts=1_000, backoff_s=0.1, backoff_max_s=60)
+TIMER_POLICY = Policy(concurrency=1, max_attempts=1_000, backoff_s=0.1, backoff_max_s=60, decode_grace_s=0)
 TRANSACTION_S = 10
 """Also the longest time for which a worker that dies in its transaction holds up the timer."""
 TICKS_PER_TRANSACTION = 100

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
-import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
@@ -16,12 +14,15 @@ import anyio
 from plait.client.client import Client
 from plait.client.messages.types import Received
 from plait.wire.errors import SettingInvalid
+from plait.worker.django_connections import renewed_connections, uses_django, with_own_connections
+from plait.worker.executors import awaited
+from plait.worker.failures import is_interruption
+from plait.worker.handler import accepts, name_of, wraps_async
+from plait.worker.logs import logger
 from plait.worker.threads import Threads
 
 SHUTDOWN_S = 10.0
 """Time limit for all shutdown hooks together."""
-
-logger = logging.getLogger("plait.worker")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,31 +44,40 @@ class Hook:
 
     def __init__(self, function: Callable[..., Any], *arguments: str) -> None:
         """Raises SettingInvalid."""
-        self.name: str = getattr(function, "__name__", None) or type(function).__name__
+        self.name = name_of(function)
         self._function = function
-        self._is_async = inspect.iscoroutinefunction(function)
+        self.is_async = inspect.iscoroutinefunction(function)
+        self.wraps_async = wraps_async(function)
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise SettingInvalid(f"Hook {self.name} is a generator, so calling it does nothing. Remove `yield`.")
-        self._takes_client = not _accepts(function, len(arguments))
-        if self._takes_client and not (self._is_async and _accepts(function, len(arguments) + 1)):
+        self._takes_client = not accepts(function, len(arguments))
+        if self._takes_client and not (self.is_async and accepts(function, len(arguments) + 1)):
             raise SettingInvalid(
                 f"Hook {self.name} must be a function that takes ({', '.join(arguments)}), or an async one that "
                 f"takes ({', '.join([*arguments, 'client'])})."
             )
 
+    def call_sync(self, *arguments: object) -> Any:
+        if not uses_django():
+            return self._function(*arguments)
+        with renewed_connections():
+            return self._function(*arguments)
+
     async def call(self, client: Client, threads: Threads, *arguments: object) -> None:
-        call = partial(self._function, *arguments, *([client] if self._takes_client else []))
-        result = call() if self._is_async else await threads.run(call)
-        while inspect.isawaitable(result):  # also from an async function behind a sync decorator
-            result = await result
+        async def run() -> None:
+            if self.is_async:
+                await awaited(self._function(*arguments, *([client] if self._takes_client else [])))
+            else:  # it may be a sync decorator around an async function
+                await awaited(await threads.run(partial(self.call_sync, *arguments)))
+
+        await (with_own_connections(run) if uses_django() else run())
 
     async def call_or_log(self, client: Client, threads: Threads, *arguments: object) -> None:
-        cancelled = anyio.get_cancelled_exc_class()
         try:
             await self.call(client, threads, *arguments)
-        except (Exception, SystemExit, cancelled) as error:
-            if isinstance(error, cancelled) and anyio.current_effective_deadline() == -math.inf:
-                raise  # otherwise the hook awaited a cancelled asyncio task
+        except BaseException as error:  # a hook's failure must not stop the worker
+            if is_interruption(error, self.is_async):
+                raise
             logger.exception("Hook %s failed", self.name)
 
 
@@ -93,13 +103,3 @@ class Hooks:
                         await hook.call_or_log(client, threads)
                 if scope.cancelled_caught:
                     logger.error("Shutdown hooks were abandoned after %g s, in %s", SHUTDOWN_S, hook.name)
-
-
-def _accepts(function: Callable[..., Any], count: int) -> bool:
-    try:
-        inspect.signature(function).bind(*range(count))
-    except TypeError:
-        return False
-    except ValueError:  # a built-in function may have no signature
-        pass
-    return True

@@ -1,4 +1,4 @@
-"""The log of a worker whose application has configured none."""
+"""A worker's log, which an application's logging set-up cannot turn off by accident."""
 
 from __future__ import annotations
 
@@ -9,6 +9,17 @@ from plait.common.escaping import escape
 LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
+class _AlwaysEnabled(logging.LoggerAdapter[logging.Logger]):
+    """`dictConfig` and `fileConfig` disable all existing loggers by default, whenever they are called."""
+
+    def isEnabledFor(self, level: int) -> bool:  # noqa: N802 - the base class names it
+        self.logger.disabled = False
+        return self.logger.isEnabledFor(level)
+
+
+logger = _AlwaysEnabled(logging.getLogger("plait.worker"))
+
+
 class _Escaping(logging.Formatter):
     """An exception's text often quotes a message, which must not act on a terminal."""
 
@@ -17,7 +28,12 @@ class _Escaping(logging.Formatter):
 
 
 def log_to_stderr(level: int | None = None) -> None:
-    """Does nothing if logging is already configured."""
+    """Does nothing if the root logger already has a handler that writes somewhere."""
+    root = logging.getLogger()
+    if any(not isinstance(each, logging.NullHandler) for each in root.handlers):
+        return
     handler = logging.StreamHandler()
     handler.setFormatter(_Escaping(LOG_FORMAT))
-    logging.basicConfig(level=level, handlers=[handler])
+    root.addHandler(handler)
+    if level is not None:
+        root.setLevel(level)

@@ -1,20 +1,15 @@
-"""The message objects that handlers get: one for the event loop, and a blocking one for threads."""
+"""The message that a handler gets, and the reply that it returns."""
 
 from __future__ import annotations
 
-import inspect
+import json
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, wait
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
-from plait import blocking
-from plait.client.messages.types import Leased
-from plait.client.network.connection import Connection, closed_error
+from plait.client.messages.types import Leased, Message
+from plait.client.messages.values import JSON
 from plait.client.runtime.durations import Duration
-
-CLOSED_POLL_S = 0.5
-"""How often a thread that waits for the event loop checks whether the client has closed."""
 
 
 class Refusal(NamedTuple):
@@ -68,40 +63,7 @@ class HandlerMessage(Leased):
         return settle
 
 
-def blocking_message(message: Leased, connection: Connection) -> blocking.Leased:
-    """Return a view of `message` whose methods run on the worker's event loop and wait for the result."""
-    return blocking.Leased(message, cast(blocking.Consumer, _LoopCalls(connection)))
-
-
-class _LoopCalls:
-    """Stands in for the consumer and the portal of a blocking message, on asyncio or trio."""
-
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-
-    @property
-    def _portal(self) -> _LoopCalls:
-        return self
-
-    def call(self, function: Callable[[], Any]) -> Any:
-        connection = self._connection
-        if connection.loop.is_current:
-            raise RuntimeError(
-                "The message of a sync handler blocks, so async code cannot use it. Use `async def`."
-            )
-        outcome: Future[Any] = Future()
-
-        async def run() -> None:
-            try:
-                result = function()
-                outcome.set_result(await result if inspect.isawaitable(result) else result)
-            except Exception as error:  # raised again in the handler's thread
-                outcome.set_exception(error)
-
-        connection.timers.call_threadsafe(lambda: connection.spawn(run))
-        while not wait([outcome], CLOSED_POLL_S).done:
-            if connection.closed:
-                raise closed_error()
-        return outcome.result()
-
-    _put = call
+def reply_of(result: Any) -> Message:
+    if isinstance(result, int | float):  # not a message value, but a natural result
+        return Message(json.dumps(result, allow_nan=False), content_type=JSON)
+    return Message(b"" if result is None else result)

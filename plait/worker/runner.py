@@ -1,67 +1,42 @@
-"""Feeds one handler from one source, and acks, retries or dead-letters each message."""
+"""Feeds one handler from one source, and gives each message a slot."""
 
 from __future__ import annotations
 
-import json
 import math
-import traceback
-from collections.abc import Sequence
-from contextlib import closing
-from dataclasses import dataclass
-from typing import Any
 
 import anyio
 
-from plait.client.client import Client
-from plait.client.messages.types import Leased, Message, Received
-from plait.client.messages.values import JSON
+from plait.client.messages.types import Leased
 from plait.client.queues.consumer import Consumer
-from plait.client.queues.replies import error_reply
 from plait.client.runtime.backoff import JitteredBackoff
-from plait.wire.errors import BadRequest, LeaseLost, NotFound, PlaitError, RecordTooLarge, Unavailable
-from plait.wire.headers.dead_letters import shorten_error
-from plait.worker.handler import Handler, Reject
-from plait.worker.hooks import HandlerFailure, Hook
-from plait.worker.hooks import logger as logger
-from plait.worker.messages import HandlerMessage, Refusal
-from plait.worker.sources import Declared, QueueSource, Source
-from plait.worker.threads import Threads
+from plait.wire.errors import LeaseLost, NotFound, PlaitError, Unavailable
+from plait.worker.isolation import CRASHES_MIN, Isolation
+from plait.worker.logs import logger
+from plait.worker.messages import HandlerMessage
+from plait.worker.processor import Processor, Run
+from plait.worker.slots import Slots
+from plait.worker.sources import Declared
 
-
-@dataclass(frozen=True, slots=True)
-class Policy:
-    """A handler's limits. See `Worker.queue`."""
-
-    concurrency: int
-    max_attempts: int
-    backoff_s: float
-    backoff_max_s: float
-
-    def delay_s(self, attempt: int, jitter: float) -> float:
-        """Return the delay after a failed attempt: 50% to 100% of a doubling bound, as `jitter` goes 0 to 1."""
-        return min(self.backoff_s * 2.0 ** (attempt - 1), self.backoff_max_s) * (1 + jitter) / 2
+BUSY_DELAY_S = 1.0
+"""The delay of a message that cannot run in this worker yet."""
 
 
 class Runner:
     """Runs a handler on a source's messages until `stop` is called."""
 
-    def __init__(
-        self, client: Client, source: Source, handler: Handler, policy: Policy, error_hooks: Sequence[Hook] = ()
-    ) -> None:
-        self._client = client
-        self._environment = client._connection.environment
-        self._source = source
-        self._handler = handler
-        self._threads = Threads(handler.name, client._connection.timers)
-        self._policy = policy
-        self._error_hooks = error_hooks
-        self._max_attempts = policy.max_attempts
+    def __init__(self, processor: Processor, slots: Slots, isolation: Isolation | None) -> None:
+        """`isolation` is None for a handler in the pool, whose crashes end only its own process."""
+        self.processor = processor
+        self.slots = slots
+        self._client = processor.client
+        self._source = processor.source
+        self._isolation = isolation
         self._declared: Declared
         self._stopped = False
         self._receive_scope = anyio.CancelScope()
         """Covers every wait except that for running handlers."""
         self._released = -1
-        self.running = 0
+        self._positions: set[tuple[int, int]] = set()  # of the running messages
 
     def stop(self) -> None:
         """Take no more messages. `run` returns once the running handlers have finished."""
@@ -70,11 +45,7 @@ class Runner:
 
     async def run(self) -> None:
         """Consume, and start again after an outage or the deletion of the source. Raises other errors."""
-        with closing(self._threads):
-            await self._run()
-
-    async def _run(self) -> None:
-        backoff = JitteredBackoff(self._environment.random)
+        backoff = JitteredBackoff(self._client._connection.environment.random)
         delay_s = 0.0
         while not self._stopped:
             try:
@@ -90,46 +61,54 @@ class Runner:
                 delay_s = backoff.next_s()
 
     async def _open(self) -> Consumer:
-        source, policy = self._source, self._policy
+        source = self._source
+        processor = self.processor
         self._declared = await source.declare(self._client)
         settings = self._declared.settings
-        self._max_attempts = min(policy.max_attempts, settings.get("max_deliveries") or policy.max_attempts)
-        if self._max_attempts < policy.max_attempts:
-            logger.warning(
-                "max_attempts is %d, but %s has max_deliveries=%d. The lower limit applies.",
-                *(policy.max_attempts, source, self._max_attempts),
-            )
-        consumer = await source.consume(self._client, policy.concurrency)
+        processor.limit_attempts(settings.get("max_deliveries"))
+        consumer = await source.consume(self._client, self.slots.count)
         await consumer.start()
         is_routed = settings.get("dead_letter_exchange") is not None
         logger.info(
             "%s is consuming %s (concurrency %d, max attempts %d, dead letters go to %s)",
-            *(self._handler.name, source, policy.concurrency, self._max_attempts),
+            *(processor.name, source, self.slots.count, processor.max_attempts),
             "its exchange" if is_routed else settings.get("dead_letter") or source.dead_letter,
         )
         return consumer
 
     async def _consume(self, consumer: Consumer) -> None:
         """Start a task per message. An error of the consumer is raised after the running handlers finish."""
-        slots = anyio.Semaphore(self._policy.concurrency)
         failure: PlaitError | None = None
-        async with consumer, anyio.create_task_group() as handlers:
-            with anyio.CancelScope() as self._receive_scope:
-                try:
-                    while not self._stopped:
-                        await slots.acquire()
-                        message = HandlerMessage(await self._next(consumer))
-                        handlers.start_soon(self._work, consumer, message, slots)
-                except PlaitError as error:
-                    failure = error
-            consumer.stop()  # other workers get the prefetched messages while this one drains
+        self.slots.attach(consumer)
+        try:
+            async with consumer, anyio.create_task_group() as tasks:
+                with anyio.CancelScope() as self._receive_scope:
+                    try:
+                        while not self._stopped:
+                            message = await self._take_next(consumer)
+                            tasks.start_soon(self._work, Run(consumer, message, tasks))
+                    except PlaitError as error:
+                        failure = error
+                consumer.stop()  # other workers get the prefetched messages while this one drains
+        finally:
+            self.slots.attach(None)
         if failure is not None:
             raise failure
+
+    async def _take_next(self, consumer: Consumer) -> HandlerMessage:
+        await self.slots.reserve()
+        try:
+            message = HandlerMessage(await self._next(consumer))
+        except BaseException:
+            self.slots.cancel_reservation()
+            raise
+        self.slots.take()
+        return message
 
     async def _next(self, consumer: Consumer) -> Leased:
         """Return the next message, skipping requests that expired in the prefetch buffer."""
         while ready := consumer.take_ready(1):
-            if self._time_left_s(ready[0]) > 0 or ready[0].offset == self._released:
+            if self.processor.time_left_s(ready[0]) > 0 or ready[0].offset == self._released:
                 return ready[0]
             # The broker's clock decides. If it delivers the request again, the request has not expired.
             self._released = ready[0].offset
@@ -141,111 +120,50 @@ class Runner:
                 logger.warning("Cannot consume %s; waiting for the broker: %s", self._source, error)
                 await self._client._connection.wait_until_up(math.inf)
 
-    async def _work(self, consumer: Consumer, message: HandlerMessage, slots: anyio.Semaphore) -> None:
-        self.running += 1
+    async def _work(self, run: Run) -> None:
+        message = run.message
         try:
-            await self._process(message)
+            await self._run_once_here(run)
         except LeaseLost:
-            logger.warning("The lease of %s was lost, so it may be handled again", self._describe(message))
+            logger.warning(
+                "The lease of %s was lost, so it may be handled again", self.processor.describe(message)
+            )
         except PlaitError as error:
-            logger.warning("Cannot settle %s, so it may be handled again: %s", self._describe(message), error)
-            message.nack_soon(self._policy.backoff_s)
+            logger.warning(
+                "Cannot settle %s, so it may be handled again: %s", self.processor.describe(message), error
+            )
+            message.nack_soon(self.processor.backoff_s)
         finally:
-            consumer.release_soon(message)  # if cancelled before settling: not the message's failure
-            self.running -= 1
-            slots.release()
+            run.consumer.release_soon(message)  # if cancelled before settling: not the message's failure
+            self.slots.give_back(message, run.thread)
 
-    async def _process(self, message: HandlerMessage) -> None:
-        attempt = await self._attempt(message)
-        if attempt > self._max_attempts:
-            error = f"No attempts left after {attempt - 1}. It may have crashed the worker or outlasted its lease."
-            logger.error("Dead-lettering %s: %s", self._describe(message), error)
-            await self._report(message, attempt - 1, Reject(error), will_retry=False)
-            await self._give_up(message, error)
+    async def _run_once_here(self, run: Run) -> None:
+        """Postpone a message whose earlier attempt still runs in this worker."""
+        position = run.message.partition, run.message.offset
+        if position in self._positions or position in self.slots.stuck_since_s:
+            await run.consumer.postpone(run.message, BUSY_DELAY_S)
             return
+        self._positions.add(position)
         try:
-            result = await self._handler.call(self._client, message, self._threads)
-        except (Exception, SystemExit) as error:  # a handler's failure must not stop the worker
-            await self._on_failure(message, attempt, error)
-        except anyio.get_cancelled_exc_class() as error:
-            if anyio.current_effective_deadline() == -math.inf:
-                raise
-            await self._on_failure(message, attempt, error)  # the handler awaited a cancelled asyncio task
+            await self._run_fairly(run)
+        finally:
+            self._positions.discard(position)
+
+    async def _run_fairly(self, run: Run) -> None:
+        message = run.message
+        crashes = 0
+        if message.deliveries > 1:  # the broker knows which deliveries ended through no fault of the message
+            page = await self._declared.browsable.peek(1, partition=message.partition, from_offset=message.offset)
+            for peeked in page:
+                if peeked.offset == message.offset:
+                    run.number = peeked.attempts
+                    crashes = peeked.crashes
+        isolation = self._isolation
+        if isolation is None or crashes < CRASHES_MIN or run.number > self.processor.max_attempts:
+            await self.processor.process(run)
+        elif isolation.is_taken:
+            await run.consumer.postpone(message, BUSY_DELAY_S)
         else:
-            if message.refusal is not None:
-                await self._on_refusal(message, attempt, message.refusal)
-            elif message.was_aborted and message.is_unsettled:
-                await message.nack(self._policy.delay_s(attempt, self._environment.random.random()))
-            else:
-                await self._on_success(message, attempt, result)
-
-    async def _attempt(self, message: Leased) -> int:
-        """Return the number of this attempt, not counting deliveries lost through no fault of the message."""
-        if message.deliveries == 1:
-            return 1
-        page = await self._declared.browsable.peek(1, partition=message.partition, from_offset=message.offset)
-        return next((each.attempts for each in page if each.offset == message.offset), 1)
-
-    async def _on_success(self, message: Leased, attempt: int, result: Any) -> None:
-        if message.reply_to:
-            try:
-                await self._client._replies.reply(message, _reply(result))
-            except (TypeError, ValueError, RecordTooLarge) as error:
-                await self._on_failure(message, attempt, Reject(f"cannot send the result as a reply: {error}"))
-                return
-        await message.ack()
-
-    async def _on_refusal(self, message: Leased, attempt: int, refusal: Refusal) -> None:
-        """Complete the handler's own nack or reject, which it may not have awaited."""
-        try:
-            await refusal.settle()
-        except (TypeError, BadRequest) as error:  # invalid arguments
-            await self._on_failure(message, attempt, error)
-        else:
-            if refusal.error is not None:
-                await self._client._replies.reply(message, error_reply(shorten_error(refusal.error)))
-
-    async def _on_failure(self, message: Leased, attempt: int, error: BaseException) -> None:
-        delay_s = self._policy.delay_s(attempt, self._environment.random.random())
-        failed = (
-            f"{self._handler.name} failed on {self._describe(message)}, attempt {attempt} of {self._max_attempts}"
-        )
-        if isinstance(error, Reject) or attempt >= self._max_attempts or delay_s >= self._time_left_s(message):
-            logger.error("%s; dead-lettering it", failed, exc_info=error)
-            await self._report(message, attempt, error, will_retry=False)
-            await self._give_up(message, _summary(error))
-        else:
-            logger.warning("%s; retrying in %.3g s", failed, delay_s, exc_info=error)
-            await self._report(message, attempt, error, will_retry=True)
-            await message.nack(delay_s)
-
-    async def _report(self, message: Leased, attempt: int, error: BaseException, *, will_retry: bool) -> None:
-        read_only = Received(message._record, message.partition, self._client._connection.namespace)
-        failure = HandlerFailure(error, read_only, str(self._source), attempt, will_retry)
-        for hook in self._error_hooks:
-            await hook.call_or_log(self._client, self._threads, failure)
-
-    async def _give_up(self, message: Leased, error: str) -> None:
-        await self._source.declare(self._client)  # it may have lost its dead-letter queue
-        await message.reject(error=error)
-        await self._client._replies.reply(message, error_reply(error))
-
-    def _time_left_s(self, message: Leased) -> float:
-        """Return how much longer a requester waits, by the local clock. Infinite if this is not a request."""
-        ttl_ms = message.delivery.ttl_ms if message.reply_to and isinstance(self._source, QueueSource) else None
-        return (message.timestamp_ms + ttl_ms - self._environment.wall_ms()) / 1000 if ttl_ms else math.inf
-
-    def _describe(self, message: Leased) -> str:
-        return f"message {message.partition}:{message.offset} of {self._source}"
-
-
-def _reply(result: Any) -> Message:
-    if isinstance(result, int | float):  # not a message value, but a natural result
-        return Message(json.dumps(result, allow_nan=False), content_type=JSON)
-    return Message(b"" if result is None else result)
-
-
-def _summary(error: BaseException) -> str:
-    """Return text such as "ValueError: no such user", which is valid UTF-8 and of bounded length."""
-    text = "".join(traceback.format_exception_only(error)).strip().removeprefix(f"{Reject.__module__}.")
-    return shorten_error(text)
+            logger.warning("Running %s alone, after %d crashes", self.processor.describe(message), crashes)
+            async with isolation.alone():
+                await self.processor.process(run)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from functools import reduce
 from importlib import import_module
 from pkgutil import resolve_name
@@ -9,6 +10,7 @@ from pkgutil import resolve_name
 import pytest
 
 import plait
+from plait.worker.options import HandlerOptions, JobOptions, Policy, QueueOptions
 from tests.compat import surface
 from tests.compat.processes import RELEASES
 from tests.compat.recorded import accepts_old_calls, differences, load, missing
@@ -36,6 +38,15 @@ API = load(RELEASES[-1], "api")
 API |= {section: without_removed(API[section]) for section in ("exports", "classes", "commands", "log events")}
 
 
+def worker_options(path, name):
+    """Return the options that a worker's decorator takes as a TypedDict, in the form of recorded parameters."""
+    known = {"queue": QueueOptions, "subscription": HandlerOptions, "cron": JobOptions}
+    if path != "plait.worker.app:Worker" or name not in known:
+        return []
+    defaults = asdict(Policy()) | {"concurrency": 1}  # outside the pool
+    return [f"KEYWORD_ONLY {option}={defaults.get(option)!r}" for option in known[name].__optional_keys__]
+
+
 def test_modules_keep_their_exports():
     for name, exports in API["exports"].items():
         module = import_module(name)
@@ -53,7 +64,7 @@ def test_class_keeps_its_module_members_and_signatures(path):
             assert new == old, name
         else:
             assert new["async"] == old["async"], name
-            assert accepts_old_calls(old["parameters"], new["parameters"]), name
+            assert accepts_old_calls(old["parameters"], new["parameters"] + worker_options(path, name)), name
 
 
 def test_subscribe_keeps_its_options():

@@ -12,12 +12,13 @@ from typing import Annotated, Literal
 from cyclopts import Parameter
 
 from plait import PlaitError, SettingInvalid, Worker
-from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Options
+from plait.cli.common.options import DEFAULT_OPTIONS, Duration, Flag, Options, Size
 from plait.cli.common.server import choose_server
 from plait.cli.common.session import usage_error
 from plait.common import exit_codes
 from plait.worker.app import DRAIN_TIMEOUT_S
 from plait.worker.logs import log_to_stderr
+from plait.worker.reload import is_reloaded, restart_on_change
 
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
@@ -29,6 +30,19 @@ def worker(
     drain_timeout: Annotated[
         Duration, Parameter(help="How long running handlers may take after SIGTERM or Ctrl-C (default: 25s).")
     ] = DRAIN_TIMEOUT_S * 1000,
+    processes: Annotated[
+        int | None, Parameter(metavar="N", help="Run the sync handlers in a pool of N processes.")
+    ] = None,
+    max_jobs_per_process: Annotated[
+        int | None, Parameter(metavar="N", help="Replace a process of the pool after N attempts.")
+    ] = None,
+    max_process_memory: Annotated[
+        Size, Parameter(help="Replace a process of the pool that is larger than this after an attempt.")
+    ] = None,
+    http: Annotated[
+        str | None, Parameter(metavar="HOST:PORT", help="Serve /healthz, /readyz and /metrics.")
+    ] = None,
+    reload: Annotated[Flag, Parameter(help="Restart when a Python file changes, for development.")] = False,
     backend: Annotated[Literal["asyncio", "trio"], Parameter(help="Event loop for async handlers.")] = "asyncio",
     log_level: Annotated[
         str | None, Parameter(metavar="LEVEL", help="Minimum log level: debug, info (default), warning or error.")
@@ -43,6 +57,9 @@ def worker(
         return usage_error(f"--log-level must be one of {', '.join(LOG_LEVELS)}, got {log_level!r}")
     server = choose_server(options)
     try:
+        if reload and not is_reloaded():
+            restart_on_change()
+            return exit_codes.DONE
         app = _load(target)
     except SettingInvalid as error:
         return usage_error(error.message)
@@ -58,6 +75,10 @@ def worker(
             server.address,
             namespace=server.namespace,
             drain_timeout_s=drain_timeout / 1000,
+            processes=processes,
+            max_jobs_per_process=max_jobs_per_process,
+            max_process_memory_bytes=max_process_memory,
+            http=http,
             backend=backend,
             **server.login_and_tls(),
         )

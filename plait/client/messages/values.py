@@ -88,7 +88,7 @@ def decode_json(data: bytes, into: Any = Any) -> Any:
     try:
         return decode(data)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
-        if not _is_json(data):
+        if not is_json(data):
             raise ValueError(f"the message is not valid JSON: {error}") from error
         raise ValueError(f"the message's JSON does not match {type_name(into)}: {error}") from error
 
@@ -133,7 +133,7 @@ def _with_pydantic_dataclasses(value: Any) -> Any:
     return msgspec.Raw(data)
 
 
-def _is_json(data: bytes) -> bool:
+def is_json(data: bytes) -> bool:
     try:
         msgspec.json.decode(data)
     except (ValueError, msgspec.DecodeError, RecursionError):

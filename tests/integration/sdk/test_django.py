@@ -26,7 +26,7 @@ TASKS = {
     "default": {
         "BACKEND": "plait.django.backend.PlaitBackend",
         "QUEUES": ["default", "mail"],
-        "OPTIONS": {"MAX_ATTEMPTS": 2, "BACKOFF_S": 0.01},
+        "OPTIONS": {"MAX_ATTEMPTS": 2, "BACKOFF_S": 0.01, "DECODE_GRACE_S": 0.01},
     },
     "immediate": {"BACKEND": "FRAMEWORK.backends.immediate.ImmediateBackend"},
 }
@@ -175,7 +175,7 @@ flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_
     assert failed == ["OSError", "Reject", "ValueError", "ValueError"]
     assert (len(project.events("READY")), len(project.events("RUNNING"))) == (14, 15)
     errors = sorted(each.dead_letter_error.partition(":")[0] for each in dead.peek())
-    assert errors == [*["LookupError"] * 4, *["Reject"] * 3, "ValueError"]
+    assert errors == [*["Reject"] * 7, "ValueError"]
     assert [each.json()["task"] for each in client.queue("mail").peek()] == ["shop.tasks.stuck"]
     assert not (project.folder / "imported").exists()
     assert [each.until_ms for each in queue.peek()] == [4_102_444_800_000]

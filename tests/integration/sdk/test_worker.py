@@ -18,7 +18,7 @@ import pytest
 import plait
 from plait.client.queues import replies
 from plait.wire.partitioning import partition_for_key
-from plait.worker.runner import Policy
+from plait.worker.options import Policy
 
 HANG_S = 60
 FAST = {"backoff_s": 0.001}
@@ -123,7 +123,7 @@ def test_payloads_are_decoded_by_annotation(plait_broker, backend):
 async def test_failures_are_retried_then_dead_lettered_on_a_queue_that_a_producer_created(client, caplog):
     jobs, app, calls = await client.queue("jobs"), plait.Worker(), []
 
-    @app.queue("jobs", max_attempts=3, backoff_s=timedelta(milliseconds=1))
+    @app.queue("jobs", max_attempts=3, backoff_s=timedelta(milliseconds=1), decode_grace_s=0)
     def handle(job: Job):
         calls.append(job.number)
         if job.number == 1:

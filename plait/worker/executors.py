@@ -1,0 +1,81 @@
+"""Where an attempt runs: on the event loop, in a thread, or in a process of the pool.
+
+An executor calls `Job.begin` just before the handler runs. If it is cancelled, it stops the handler where it can:
+a coroutine is cancelled, and a process is killed. A thread goes on, as `Job.thread` shows.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from plait import blocking
+from plait.client.client import Client
+from plait.worker.attempt import Attempt
+from plait.worker.django_connections import uses_django, with_own_connections
+from plait.worker.handler import Handler
+from plait.worker.loop_portal import LoopPortal
+from plait.worker.messages import HandlerMessage
+from plait.worker.middleware import Middleware
+from plait.worker.threads import ThreadCall, Threads
+
+
+@dataclass(slots=True)
+class Job:
+    """An attempt, with what its executor needs. It provides the handler's `Inputs`."""
+
+    attempt: Attempt
+    leased: HandlerMessage
+    async_client: Client
+    portal: LoopPortal
+    begin: Callable[[], None]
+    thread: ThreadCall | None = None
+
+    def message(self) -> HandlerMessage:
+        return self.leased
+
+    def client(self) -> Client:
+        return self.async_client
+
+    def blocking_message(self) -> blocking.Leased:
+        return self.portal.blocking_message(self.leased)
+
+    def blocking_client(self) -> blocking.Client:
+        return self.portal.blocking_client
+
+
+Executor = Callable[[Job], Awaitable[Any]]
+"""Returns the handler's result, or raises its exception."""
+
+
+async def run_here(handler: Handler, middleware: Middleware, threads: Threads, job: Job) -> Any:
+    """Run an async handler on the event loop, and a sync one in a thread."""
+    call = handler.bind(job)
+    job.begin()
+    if not handler.wraps_async:
+        job.thread = threads.start(partial(middleware.around_function, job.attempt, call))
+        result = await job.thread.result()
+        if inspect.isawaitable(result):
+            result = await _with_connections(partial(awaited, result))
+        return handler.check_result(result)
+
+    async def run() -> Any:
+        if handler.is_async:
+            return await awaited(call())
+        job.thread = threads.start(call)  # its sync decorator may block
+        return await awaited(await job.thread.result())
+
+    return handler.check_result(await _with_connections(partial(middleware.around_coroutine, job.attempt, run)))
+
+
+async def awaited(result: Any) -> Any:
+    while inspect.isawaitable(result):
+        result = await result
+    return result
+
+
+def _with_connections(call: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+    return with_own_connections(call) if uses_django() else call()

@@ -1,0 +1,216 @@
+"""A pool of processes for handlers that need a core of their own, or that must be killed at their time limit.
+
+The worker keeps the connection and the leases, so a handler that holds the GIL costs no lease. Processes are
+spawned, because a fork would copy the worker's threads' locks and its socket.
+
+Rule: a process runs one attempt at a time, and is never used again after an attempt was interrupted. So a kill
+cannot hit the next attempt.
+"""
+
+from __future__ import annotations
+
+import inspect
+import multiprocessing
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import anyio
+from anyio.abc import TaskGroup
+
+from plait.wire.errors import SettingInvalid
+from plait.worker import hooks, pool_child
+from plait.worker.attempt import Postpone, ProcessFailed
+from plait.worker.executors import Job
+from plait.worker.logs import logger
+from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
+from plait.worker.registry import POOL_PROCESS_NAME
+from plait.worker.threads import Threads
+
+EXIT_POLL_S = 0.2
+"""A process's own children may keep its pipe open, so its exit is also polled."""
+START_RETRY_S = 5.0
+"""The delay of a message for which no process could be started."""
+
+
+@dataclass(frozen=True, slots=True)
+class PoolSettings:
+    processes: int
+    max_jobs: int | None
+    max_memory_bytes: int | None
+
+
+class _Child:
+    def __init__(self, setup: Setup) -> None:
+        context = multiprocessing.get_context("spawn")
+        self.jobs = 0
+        self._pipe, theirs = context.Pipe()
+        self.process = context.Process(target=pool_child.main, args=(theirs, setup), name=POOL_PROCESS_NAME)
+        with theirs:
+            self.process.start()
+
+    def exchange(self, *sent: object) -> Done | MessageCall:
+        """Send, and block until the process answers. Raises ProcessFailed."""
+        with suppress(EOFError, OSError):
+            for message in sent:
+                self._pipe.send(message)
+            while self.process.is_alive() or self._pipe.poll():
+                if self._pipe.poll(EXIT_POLL_S):
+                    answer: Done | MessageCall = self._pipe.recv()
+                    return answer
+        self.process.join(EXIT_POLL_S)
+        raise ProcessFailed(f"its process {_describe_exit(self.process.exitcode)}")
+
+    def end(self) -> None:
+        """Block while the process runs its shutdown hooks and exits."""
+        with suppress(OSError):
+            self._pipe.send(None)
+        self.process.join(hooks.SHUTDOWN_S)
+
+    def kill(self) -> None:
+        """Kill the process and the processes that it has started."""
+        if sys.platform != "win32" and self.process.pid is not None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.kill()
+
+
+class Pool:
+    def __init__(self, settings: PoolSettings, setup: Setup, threads: Threads) -> None:
+        self.size = settings.processes
+        self.start_failure = ""
+        """Why the last process could not start, if it could not."""
+        self._settings = settings
+        self._setup = setup
+        self._threads = threads
+        self._free = anyio.Semaphore(settings.processes)
+        self._idle: list[_Child] = []
+        self._tasks: TaskGroup
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Start the processes, and end them after the block. Raises what the application raises in them."""
+        failure: BaseException | None = None
+        async with anyio.create_task_group() as self._tasks:
+            try:
+                await self._start_all()
+                yield
+            except Exception as error:  # raised below, without an exception group around it
+                failure = error
+            finally:
+                with anyio.CancelScope(shield=True):
+                    async with anyio.create_task_group() as endings:
+                        while self._idle:
+                            endings.start_soon(self._retire, self._idle.pop())
+        if failure is not None:
+            raise failure
+
+    async def run(self, job: Job) -> Any:
+        """The executor of the handlers in the pool."""
+        async with self._free:
+            child = await self._take_child()
+            try:
+                job.begin()
+                done = await self._converse(child, job)
+            except BaseException:
+                await self._kill(child)
+                raise
+            child.jobs += 1
+            if self._is_worn(child, done):
+                self._tasks.start_soon(self._retire, child)
+            else:
+                self._idle.append(child)
+        if done.failure is not None:
+            raise done.failure.exception()
+        return done.result
+
+    async def _start_all(self) -> None:
+        starting = [_Child(self._setup) for _ in range(self.size)]
+        try:
+            while starting:
+                await self._wait_until_ready(starting[-1])
+                self._idle.append(starting.pop())
+        finally:
+            for child in starting:
+                await self._kill(child)
+
+    async def _wait_until_ready(self, child: _Child) -> None:
+        try:
+            ready = await self._threads.run(child.exchange)
+        except ProcessFailed as error:
+            raise SettingInvalid(f"The pool cannot start: {error}, as its output may explain.") from None
+        if ready.failure is not None:
+            raise ready.failure.exception()
+
+    async def _take_child(self) -> _Child:
+        """Raises Postpone if no process can start, which is not the message's fault."""
+        while self._idle:
+            child = self._idle.pop()
+            if child.process.is_alive():
+                return child
+            await self._kill(child)
+        try:
+            child = _Child(self._setup)
+            try:
+                await self._wait_until_ready(child)
+            except BaseException:
+                await self._kill(child)
+                raise
+        except (Exception, SystemExit) as error:
+            logger.exception("Cannot start a process of the pool")
+            self.start_failure = repr(error)
+            raise Postpone(START_RETRY_S) from error
+        self.start_failure = ""
+        return child
+
+    async def _converse(self, child: _Child, job: Job) -> Done:
+        message = job.leased
+        record = message._record
+        sent: object = Work(
+            job.attempt.source,
+            (record.offset, record.timestamp_ms, record.key, record.value, record._headers),
+            message.partition,
+            job.attempt.message._namespace,
+            message.deliveries,
+            job.attempt.number,
+        )
+        while True:
+            answer = await self._threads.run(partial(child.exchange, sent))
+            if isinstance(answer, Done):
+                return answer
+            sent = None
+            try:
+                result = getattr(message, answer.method)(*answer.args, **answer.kwargs)
+                if inspect.isawaitable(result):
+                    await result
+            except Exception as error:  # raised again in the handler
+                sent = Failure.of(error)
+
+    def _is_worn(self, child: _Child, done: Done) -> bool:
+        max_jobs = self._settings.max_jobs
+        max_memory_bytes = self._settings.max_memory_bytes
+        if max_jobs is not None and child.jobs >= max_jobs:
+            return True
+        return max_memory_bytes is not None and done.memory_bytes > max_memory_bytes
+
+    async def _retire(self, child: _Child) -> None:
+        try:
+            await self._threads.run(child.end)
+        finally:
+            await self._kill(child)  # a thread may keep it alive, and its own children may be left
+
+    async def _kill(self, child: _Child) -> None:
+        child.kill()
+        with anyio.move_on_after(hooks.SHUTDOWN_S, shield=True):  # the retry must not overlap with this attempt
+            await self._threads.run(child.process.join)
+
+
+def _describe_exit(code: int | None) -> str:
+    if code is None:
+        return "has closed its pipe"
+    return f"was ended by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"

@@ -1,0 +1,197 @@
+"""A process of the pool. It imports the application, and runs one attempt at a time."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import inspect
+import os
+import pickle
+import signal
+import sys
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from multiprocessing import parent_process
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any, NoReturn, cast
+
+from plait import blocking
+from plait.client.messages.types import Received
+from plait.wire.batch.records import Record
+from plait.worker.attempt import Attempt, Reject
+from plait.worker.django_connections import uses_django, with_own_connections
+from plait.worker.executors import awaited
+from plait.worker.failures import cause_of, free_variables
+from plait.worker.handler import Handler
+from plait.worker.hooks import Hook
+from plait.worker.logs import log_to_stderr, logger
+from plait.worker.middleware import Middleware
+from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
+from plait.worker.signals import handling_stop_signals
+
+_PR_SET_PDEATHSIG = 1
+_FORWARDED = ("ack", "nack", "reject", "extend", "ack_soon", "nack_soon", "reject_soon")
+
+
+def main(pipe: Connection, setup: Setup) -> None:
+    _end_with_parent()
+    # A supervisor may signal all processes of a service. The worker then drains, and this process goes on.
+    with handling_stop_signals(lambda number: None), suppress(EOFError, BrokenPipeError):
+        try:
+            registry = setup.load()
+            handlers = {source: registry.handler_of(source) for source in setup.sources}
+            log_to_stderr(setup.log_level)
+            for hook in _sync(registry.hooks.startup):
+                _finish(hook.call_sync())
+        except BaseException as error:  # the application may raise anything
+            pipe.send(Done(failure=Failure.of(error)))
+            return
+        pipe.send(Done())
+        _serve(pipe, handlers, registry.middleware, setup.connect_arguments)
+        for hook in reversed(_sync(registry.hooks.shutdown)):
+            try:
+                _finish(hook.call_sync())
+            except Exception:  # the other hooks still run
+                logger.exception("Hook %s failed", hook.name)
+
+
+def _serve(
+    pipe: Connection,
+    handlers: Mapping[str, Handler],
+    middleware: Middleware,
+    connect_arguments: Mapping[str, Any] | None,
+) -> None:
+    client = blocking.connect(**connect_arguments or {})  # it connects on first use
+    pid = os.getpid()
+    for work in iter(pipe.recv, None):
+        done = _attempt(work, handlers[work.source], middleware, _RemoteMessage(pipe), client)
+        if os.getpid() != pid:  # a process that the handler has forked must not answer too
+            os._exit(0)
+        for stream in (sys.stdout, sys.stderr):  # the next attempt may end in a kill
+            with suppress(OSError, ValueError):
+                stream.flush()
+        pipe.send(done)
+        del work, done
+
+
+def _attempt(
+    work: Work, handler: Handler, middleware: Middleware, remote: _RemoteMessage, client: blocking.Client
+) -> Done:
+    message = Received(Record(*work.record), work.partition, work.namespace)
+    attempt = Attempt(handler.name, work.source, message, work.number)
+    try:
+        call = handler.bind(_Inputs(attempt, _PooledMessage(message, remote, work.deliveries), client))
+        result = handler.check_result(middleware.around_function(attempt, lambda: _finish(call())))
+        return Done(_as_reply(result) if message.reply_to else None, None, _memory_bytes())
+    except BaseException as error:  # a handler's failure must not end the process
+        failure = Failure.of(cause_of(error))
+        free_variables(error)
+        return Done(None, failure, _memory_bytes())
+
+
+def _finish(result: Any) -> Any:
+    """Run an awaitable on an event loop of its own."""
+    if not inspect.isawaitable(result):
+        return result
+    call = partial(awaited, result)
+    return asyncio.run(with_own_connections(call) if uses_django() else call())
+
+
+def _as_reply(result: Any) -> Any:
+    try:
+        pickle.dumps(result)
+    except Exception as error:  # a `__reduce__` may raise anything
+        raise Reject(f"cannot send the result as a reply: {error}") from error
+    return result
+
+
+def _sync(hooks: list[Hook]) -> list[Hook]:
+    return [hook for hook in hooks if not hook.wraps_async]
+
+
+def _end_with_parent() -> None:
+    """Otherwise the attempt of a killed worker would go on while another worker repeats it."""
+    if sys.platform != "win32":
+        os.setpgid(0, 0)  # so that the worker can kill this process together with its children
+    if sys.platform == "linux":  # this also works while a handler holds the GIL
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
+    def watch() -> None:
+        parent = parent_process()
+        assert parent is not None, "the worker has started this process"
+        parent.join()
+        os._exit(1)
+
+    threading.Thread(target=watch, name="plait parent watch", daemon=True).start()
+
+
+def _memory_bytes() -> int:
+    """Return the resident size, or on macOS its peak. On Windows it is unknown, and 0."""
+    if sys.platform == "linux":
+        _, resident_pages, *_ = Path("/proc/self/statm").read_text().split()
+        return int(resident_pages) * os.sysconf("SC_PAGE_SIZE")
+    elif sys.platform == "win32":
+        return 0
+    else:
+        import resource
+
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+
+
+class _RemoteMessage:
+    """Stands in for the async message, its consumer and its portal. The worker carries out each call."""
+
+    def __init__(self, pipe: Connection) -> None:
+        self._pipe = pipe
+        self._portal = self
+
+    def call(self, function: Callable[[], None]) -> None:
+        function()
+
+    _put = call
+
+    def __getattr__(self, method: str) -> Callable[..., None]:
+        if method not in _FORWARDED:
+            raise TypeError("A handler in the pool cannot acknowledge its message in a transaction. Use a thread.")
+        return partial(self._forward, method)
+
+    def _forward(self, method: str, /, *args: Any, **kwargs: Any) -> None:
+        self._pipe.send(MessageCall(method, args, kwargs))
+        failure: Failure | None = self._pipe.recv()
+        if failure is not None:
+            raise failure.exception()
+
+
+class _PooledMessage(blocking.Leased):
+    __slots__ = ("_deliveries",)
+
+    def __init__(self, message: Received, remote: _RemoteMessage, deliveries: int) -> None:
+        Received.__init__(self, message._record, message.partition, message._namespace)
+        self._inner = self._consumer = cast(Any, remote)
+        self._deliveries = deliveries
+
+    @property
+    def deliveries(self) -> int:
+        return self._deliveries
+
+
+@dataclass(frozen=True, slots=True)
+class _Inputs:
+    attempt: Attempt
+    leased: blocking.Leased
+    own_client: blocking.Client
+
+    def message(self) -> NoReturn:
+        raise AssertionError("the worker refuses such a handler when it starts")
+
+    client = message
+
+    def blocking_message(self) -> blocking.Leased:
+        return self.leased
+
+    def blocking_client(self) -> blocking.Client:
+        return self.own_client

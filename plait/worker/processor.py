@@ -1,0 +1,256 @@
+"""Makes one attempt at a message, and settles the message by its outcome.
+
+Rules:
+- A message is acknowledged only if its handler has returned, and was not told to stop.
+- It uses an attempt only for its own failure, which includes its time limit and the death of its process.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import anyio
+from anyio.abc import TaskGroup
+
+from plait.client.client import Client
+from plait.client.messages.types import Leased, Received
+from plait.client.queues.consumer import Consumer
+from plait.client.queues.replies import error_reply
+from plait.wire.errors import BadRequest, RecordTooLarge
+from plait.wire.headers.dead_letters import shorten_error
+from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject, TimeLimitExceeded
+from plait.worker.decode_grace import DecodeGrace
+from plait.worker.executors import Executor, Job
+from plait.worker.failures import application_traceback, cause_of, free_variables, is_interruption, summary
+from plait.worker.handler import Handler
+from plait.worker.hooks import HandlerFailure, Hook
+from plait.worker.logs import logger
+from plait.worker.loop_portal import LoopPortal
+from plait.worker.messages import HandlerMessage, Refusal, reply_of
+from plait.worker.metrics import HandlerMetrics, Outcome, has_prometheus
+from plait.worker.middleware import Middleware
+from plait.worker.options import Policy
+from plait.worker.sources import QueueSource, Source
+from plait.worker.stopper import Stopper
+from plait.worker.threads import ThreadCall, Threads
+
+THREAD_STOP_S = 1.0
+"""How long a thread that was told to stop gets before its message is retried."""
+
+
+@dataclass(slots=True)
+class Run:
+    """A delivery that has a slot."""
+
+    consumer: Consumer
+    message: HandlerMessage
+    tasks: TaskGroup
+    number: int = 1
+    """The number of the attempt."""
+    thread: ThreadCall | None = None
+    waited_s: float | None = None
+    """From when the message was due until its first attempt began."""
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """What all handlers of a running worker share."""
+
+    client: Client
+    portal: LoopPortal
+    threads: Threads
+    error_hooks: Sequence[Hook]
+
+
+class Processor:
+    def __init__(
+        self,
+        around: Surroundings,
+        source: Source,
+        handler: Handler,
+        policy: Policy,
+        middleware: Middleware,
+        executor: Executor,
+    ) -> None:
+        self.client = around.client
+        self.source = source
+        self.name = handler.name
+        self.max_attempts = policy.max_attempts
+        self.backoff_s = policy.backoff_s
+        self._around = around
+        self._environment = around.client._connection.environment
+        self._source_name = str(source)
+        self._runs_on_loop = handler.wraps_async
+        self._policy = policy
+        self._middleware = middleware
+        self._executor = executor
+        self._decode_grace = DecodeGrace(policy.decode_grace_s)
+        self._metrics = HandlerMetrics(self.name, self._source_name) if has_prometheus() else None
+
+    def limit_attempts(self, max_deliveries: int | None) -> None:
+        wanted = self._policy.max_attempts
+        self.max_attempts = min(wanted, max_deliveries or wanted)
+        if self.max_attempts < wanted:
+            logger.warning(
+                "max_attempts is %d, but %s has max_deliveries=%d. The lower limit applies.",
+                *(wanted, self.source, self.max_attempts),
+            )
+
+    async def process(self, run: Run) -> None:
+        """Raises PlaitError if the message cannot be settled."""
+        outcome: Outcome = "interrupted"
+        try:
+            outcome = await self._process(run)
+        finally:
+            if self._metrics is not None:
+                self._metrics.count(outcome, run.waited_s)
+
+    def time_left_s(self, message: Leased) -> float:
+        """Return how much longer a requester waits, by the local clock. Infinite if this is not a request."""
+        ttl_ms = message.delivery.ttl_ms if message.reply_to and isinstance(self.source, QueueSource) else None
+        return (message.timestamp_ms + ttl_ms - self._environment.wall_ms()) / 1000 if ttl_ms else math.inf
+
+    def describe(self, message: Leased) -> str:
+        return f"message {message.partition}:{message.offset} of {self.source}"
+
+    async def _process(self, run: Run) -> Outcome:
+        message = run.message
+        if run.number > self.max_attempts:
+            run.number -= 1
+            text = f"No attempts left after {run.number}. It may have crashed the worker or outlasted its lease."
+            logger.error("Dead-lettering %s: %s", self.describe(message), text)
+            await self._report(run, Reject(text), will_retry=False)
+            return await self._give_up(message, text)
+        attempt = Attempt(self.name, self._source_name, self._read_only(message), run.number)
+        try:
+            result = await self._call(run, attempt)
+        except BaseException as error:  # a handler's failure must not stop the worker
+            if is_interruption(error, self._runs_on_loop):
+                attempt._stop("shutdown")
+                raise
+            try:
+                if not attempt.should_stop:
+                    return await self._on_exception(run, cause_of(error))
+            finally:
+                free_variables(error)
+        if attempt.should_stop:
+            return await self._on_stopped(run, attempt)
+        if message.refusal is not None:
+            return await self._on_refusal(run, message.refusal)
+        if message.was_aborted and message.is_unsettled:
+            await message.nack(self._retry_delay_s(run))
+            return "retried"
+        return await self._on_success(run, result)
+
+    async def _call(self, run: Run, attempt: Attempt) -> Any:
+        stopper = Stopper(attempt)
+        begin = partial(self._begin, run, stopper)
+        job = Job(attempt, run.message, self.client, self._around.portal, begin)
+        stop_watching = run.consumer.watch_lease(run.message, partial(stopper.stop, "lease lost"))
+        try:
+            return await stopper.run(
+                partial(self._middleware.around_execution, attempt, partial(self._executor, job))
+            )
+        finally:
+            stop_watching()
+            run.thread = job.thread
+            if self._metrics is not None and stopper.began_s is not None:
+                self._metrics.running.dec()
+                self._metrics.duration.observe(time.monotonic() - stopper.began_s)
+
+    def _begin(self, run: Run, stopper: Stopper) -> None:
+        stopper.begin(run.tasks, self._policy.timeout_s)
+        if self._metrics is None:
+            return
+        self._metrics.running.inc()
+        if run.number == 1:
+            message = run.message
+            delivery = message.delivery
+            due_ms = max(delivery.deliver_at_ms, message.timestamp_ms + (delivery.delay_ms or 0))
+            run.waited_s = max(0, self._environment.wall_ms() - due_ms) / 1000
+
+    # Outcomes
+
+    async def _on_success(self, run: Run, result: Any) -> Outcome:
+        if run.message.reply_to:
+            try:
+                await self.client._replies.reply(run.message, reply_of(result))
+            except (TypeError, ValueError, RecordTooLarge) as error:
+                return await self._on_failure(run, Reject(f"cannot send the result as a reply: {error}"))
+        await run.message.ack()
+        return "done"
+
+    async def _on_refusal(self, run: Run, refusal: Refusal) -> Outcome:
+        """Complete the handler's own nack or reject, which it may not have awaited."""
+        try:
+            await refusal.settle()
+        except (TypeError, BadRequest) as error:  # invalid arguments
+            return await self._on_failure(run, error)
+        if refusal.error is None:
+            return "retried"
+        await self.client._replies.reply(run.message, error_reply(shorten_error(refusal.error)))
+        return "dead"
+
+    async def _on_stopped(self, run: Run, attempt: Attempt) -> Outcome:
+        if run.thread is not None:
+            with anyio.move_on_after(THREAD_STOP_S):
+                await run.thread.ended.wait()
+            if not run.thread.ended.is_set():
+                logger.error(
+                    "%s cannot be stopped on %s (%s), and keeps its slot. To have it killed, run it in a process.",
+                    *(self.name, self.describe(run.message), attempt.stop_reason),
+                )
+        if attempt.stop_reason == "time limit":
+            return await self._on_failure(run, TimeLimitExceeded(f"it ran for over {self._policy.timeout_s:g} s"))
+        logger.warning("The lease of %s was lost, so %s was stopped", self.describe(run.message), self.name)
+        return "interrupted"
+
+    async def _on_exception(self, run: Run, error: BaseException) -> Outcome:
+        message = run.message
+        delay_s = error.delay_s if isinstance(error, Postpone) else None
+        if isinstance(error, NotUnderstood) and not message.reply_to:  # a requester gets the error at once
+            delay_s = self._decode_grace.delay_s((message.partition, message.offset), anyio.current_time())
+            if delay_s is not None:
+                logger.warning("Leaving %s to a newer worker for now: %s", self.describe(message), error)
+        if delay_s is None:
+            return await self._on_failure(run, error)
+        if delay_s >= self.time_left_s(message):
+            return await self._on_failure(run, Reject(f"postponed by {delay_s:g} s, beyond the request's timeout"))
+        await run.consumer.postpone(message, delay_s)
+        return "postponed"
+
+    async def _on_failure(self, run: Run, error: BaseException) -> Outcome:
+        message = run.message
+        delay_s = self._retry_delay_s(run)
+        failed = f"{self.name} failed on {self.describe(message)}, attempt {run.number} of {self.max_attempts}"
+        exc_info = (type(error), error, application_traceback(error))
+        if isinstance(error, Reject) or run.number >= self.max_attempts or delay_s >= self.time_left_s(message):
+            logger.error("%s; dead-lettering it", failed, exc_info=exc_info)
+            await self._report(run, error, will_retry=False)
+            return await self._give_up(message, summary(error))
+        logger.warning("%s; retrying in %.3g s", failed, delay_s, exc_info=exc_info)
+        await self._report(run, error, will_retry=True)
+        await message.nack(delay_s)
+        return "retried"
+
+    async def _report(self, run: Run, error: BaseException, *, will_retry: bool) -> None:
+        failure = HandlerFailure(error, self._read_only(run.message), self._source_name, run.number, will_retry)
+        for hook in self._around.error_hooks:
+            await hook.call_or_log(self.client, self._around.threads, failure)
+
+    async def _give_up(self, message: Leased, error: str) -> Outcome:
+        await self.source.declare(self.client)  # it may have lost its dead-letter queue
+        await message.reject(error=error)
+        await self.client._replies.reply(message, error_reply(error))
+        return "dead"
+
+    def _retry_delay_s(self, run: Run) -> float:
+        return self._policy.delay_s(run.number, self._environment.random.random())
+
+    def _read_only(self, message: Leased) -> Received:
+        return Received(message._record, message.partition, self.client._connection.namespace)

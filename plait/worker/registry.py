@@ -1,0 +1,94 @@
+"""What an application has registered with its `Worker`, and how a process of the pool finds that again."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
+from types import FrameType
+from typing import Any
+from weakref import WeakSet
+
+from plait.wire.errors import SettingInvalid
+from plait.worker.handler import Handler, name_of
+from plait.worker.hooks import Hooks
+from plait.worker.middleware import Middleware
+from plait.worker.options import Policy
+from plait.worker.sources import Source
+
+POOL_PROCESS_NAME = "plait-pool"
+_Signature = frozenset[tuple[str, str]]
+"""Each handler's source and name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Registration:
+    source: Source
+    policy: Policy
+    function: Callable[..., Any]
+    scope: Mapping[str, Any]
+    """The caller's local names. String annotations are resolved at startup, and may use them."""
+    is_periodic: bool = False
+    is_timer: bool = False
+
+    def handler(self) -> Handler:
+        """Raises SettingInvalid."""
+        return Handler(self.function, self.scope, self.is_periodic)
+
+
+class Registry:
+    def __init__(self) -> None:
+        self.registrations: dict[str, Registration] = {}
+        """By source."""
+        self.hooks = Hooks()
+        self.middleware = Middleware()
+        self.rebuild: Callable[[], Registry] | None = None
+        """Creates this registry again in another process, if importing modules does not."""
+        self._modules: dict[str, None] = {}
+        _REGISTRIES.add(self)
+
+    def add(self, registration: Registration) -> None:
+        """Raises SettingInvalid."""
+        source = str(registration.source)
+        if source in self.registrations:
+            raise SettingInvalid(
+                f"This worker already has a handler for {source}, and each message goes to only one. "
+                "To give every handler a copy, use a topic with one subscription for each."
+            )
+        self.registrations[source] = registration
+        self.note_module()
+
+    def note_module(self) -> None:
+        """Remember the module whose import is registering something, maybe through functions."""
+        frame: FrameType | None = sys._getframe()
+        while frame is not None and frame.f_code.co_name != "<module>":
+            frame = frame.f_back
+        if frame is not None:
+            self._modules[frame.f_globals.get("__name__", "__main__")] = None
+
+    def handler_of(self, source: str) -> Handler:
+        return self.registrations[source].handler()
+
+    def loader(self) -> Callable[[], Registry]:
+        """Return a function that can be pickled, and that gives this registry in a new process."""
+        return self.rebuild or partial(_import_registry, tuple(self._modules), self._signature())
+
+    def _signature(self) -> _Signature:
+        return frozenset((source, name_of(each.function)) for source, each in self.registrations.items())
+
+
+_REGISTRIES: WeakSet[Registry] = WeakSet()
+
+
+def _import_registry(modules: tuple[str, ...], signature: _Signature) -> Registry:
+    for module in modules:
+        import_module(module)
+    found = [registry for registry in _REGISTRIES if registry._signature() >= signature]
+    if not found:
+        raise SettingInvalid(
+            f"A process of the pool has imported {', '.join(modules)}, but that did not register the worker's "
+            'handlers. Create the worker and its handlers on import, outside `if __name__ == "__main__":`.'
+        )
+    return min(found, key=lambda registry: len(registry.registrations))

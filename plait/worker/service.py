@@ -1,0 +1,212 @@
+"""One run of a worker: its hooks, its pool and a runner for each handler, until the drain has ended."""
+
+from __future__ import annotations
+
+import logging
+import os
+import pickle
+import time
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack, closing
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from plait.client.client import Client
+from plait.wire.errors import PlaitError, SettingInvalid
+from plait.worker.executors import Executor, run_here
+from plait.worker.handler import Handler
+from plait.worker.health import Health
+from plait.worker.isolation import Isolation
+from plait.worker.logs import logger
+from plait.worker.loop_portal import LoopPortal
+from plait.worker.middleware import Middleware
+from plait.worker.processor import Processor, Surroundings
+from plait.worker.registry import Registration, Registry
+from plait.worker.runner import Runner
+from plait.worker.slots import Slots
+from plait.worker.threads import Threads
+
+if TYPE_CHECKING:
+    from plait.worker.pool import Pool
+
+STOP_POLL_S = 0.05
+"""How often a worker checks for `stop`, which a signal handler or another thread may call."""
+BLOCKED_S = 30
+"""A worker whose event loop has not run for this long is not live."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceSettings:
+    drain_timeout_s: float
+    processes: int | None
+    max_jobs_per_process: int | None
+    max_process_memory_bytes: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """How one handler runs."""
+
+    registration: Registration
+    handler: Handler
+    is_pooled: bool
+
+
+def plan_handlers(registry: Registry, settings: ServiceSettings) -> list[Plan]:
+    """Raises SettingInvalid."""
+    if not registry.registrations:
+        raise SettingInvalid("The worker has no handlers. Add one with @app.queue(...) or @app.subscription(...).")
+    plans = []
+    for registration in registry.registrations.values():
+        handler = registration.handler()
+        pool = registration.policy.pool
+        is_pooled = pool == "processes" or (pool is None and bool(settings.processes) and not handler.wraps_async)
+        if is_pooled and handler.takes_async_objects:
+            raise SettingInvalid(
+                f"Handler {handler.name} runs in the pool, where it cannot use plait.Client or plait.Leased. Make "
+                "it a sync function, and annotate them with the classes of plait.blocking."
+            )
+        plans.append(Plan(registration, handler, is_pooled))
+    has_pool_settings = settings.processes or settings.max_jobs_per_process or settings.max_process_memory_bytes
+    if has_pool_settings and not any(plan.is_pooled for plan in plans):
+        raise SettingInvalid(
+            'No handler would run in a process. Set the number of processes, or give a handler pool="processes", '
+            "which an async one needs."
+        )
+    return plans
+
+
+class Service:
+    def __init__(
+        self, client: Client, registry: Registry, settings: ServiceSettings, is_stopping: Callable[[], bool]
+    ) -> None:
+        """Raises SettingInvalid."""
+        self._client = client
+        self._registry = registry
+        self._settings = settings
+        self._is_stopping = is_stopping
+        self._threads = Threads("plait", client._connection.timers)
+        plans = plan_handlers(registry, settings)
+        self._pool = self._create_pool([plan for plan in plans if plan.is_pooled])
+        self._isolation = Isolation()
+        around = Surroundings(client, LoopPortal(client), self._threads, registry.hooks.error)
+        self._runners = [self._create_runner(around, plan) for plan in plans]
+        self._awake_s = time.monotonic()
+        self._has_started = False
+        self._failures: list[BaseException] = []
+
+    async def run(self) -> None:
+        """Return after a stop. Raises a startup hook's exception, and permanent errors of the broker."""
+        draining = anyio.CancelScope()
+        async with anyio.create_task_group() as watcher:
+            watcher.start_soon(self._drain_on_stop, draining)
+            try:
+                with closing(self._threads), draining:
+                    await self._run_handlers()
+            except (Exception, SystemExit) as error:  # raised below, without an exception group around it
+                self._failures.append(error)
+            watcher.cancel_scope.cancel()
+        timeout_s = self._settings.drain_timeout_s
+        if draining.cancelled_caught and self._has_started:
+            logger.warning("Handlers were still running after %g s; their messages were requeued", timeout_s)
+        elif draining.cancelled_caught:
+            logger.warning("A startup hook was abandoned after %g s", timeout_s)
+        if self._failures:
+            raise self._failures[0]
+
+    def health(self) -> Health:
+        """Safe in any thread."""
+        now_s = time.monotonic()
+        health = Health([], [])
+        if now_s - self._awake_s > BLOCKED_S:
+            health.not_live.append(f"a handler has blocked the event loop for {now_s - self._awake_s:.0f} s")
+        if self._pool is not None and self._pool.start_failure:
+            health.not_live.append(f"a process of the pool cannot start: {self._pool.start_failure}")
+        for runner in self._runners:
+            name = runner.processor.name
+            for since_s in list(runner.slots.stuck_since_s.values()):
+                health.not_live.append(f"a thread of {name} has been stuck for {now_s - since_s:.0f} s")
+            consumer = runner.slots.consumer
+            if consumer is None or consumer._attachment is None or not consumer._attachment.confirmed:
+                health.not_ready.append(f"{name} is not consuming {runner.processor.source}")
+        return health
+
+    def _create_pool(self, plans: list[Plan]) -> Pool | None:
+        if not plans:
+            return None
+        from plait.worker.pool import Pool, PoolSettings  # multiprocessing takes time to import
+        from plait.worker.pool_messages import Setup
+
+        settings = self._settings
+        setup = Setup(
+            self._registry.loader(),
+            tuple(str(plan.registration.source) for plan in plans),
+            self._connect_arguments() if any(plan.handler.takes_blocking_client for plan in plans) else None,
+            logging.getLogger().level,
+        )
+        size = settings.processes or _usable_cores()
+        limits = PoolSettings(size, settings.max_jobs_per_process, settings.max_process_memory_bytes)
+        return Pool(limits, setup, self._threads)
+
+    def _connect_arguments(self) -> Mapping[str, Any]:
+        arguments = self._client._connect_arguments
+        try:
+            pickle.dumps(arguments)
+        except (pickle.PicklingError, TypeError, AttributeError) as error:
+            raise SettingInvalid(
+                f"A handler in the pool takes a client, but `connect`'s arguments cannot be pickled: {error}. "
+                "Pass files for TLS, and a module-level function for a token."
+            ) from None
+        return arguments
+
+    def _create_runner(self, around: Surroundings, plan: Plan) -> Runner:
+        registration = plan.registration
+        policy = registration.policy
+        middleware = Middleware() if registration.is_timer else self._registry.middleware
+        executor: Executor = partial(run_here, plan.handler, middleware, self._threads)
+        concurrency = policy.concurrency or 1
+        if plan.is_pooled and self._pool is not None:
+            executor = self._pool.run
+            concurrency = policy.concurrency or self._pool.size
+        slots = Slots(concurrency)
+        self._isolation.slots.append(slots)
+        processor = Processor(around, registration.source, plan.handler, policy, middleware, executor)
+        return Runner(processor, slots, None if plan.is_pooled else self._isolation)
+
+    async def _run_handlers(self) -> None:
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(self._registry.hooks.lifespan(self._client))
+            if self._pool is not None:
+                await stack.enter_async_context(self._pool.running())
+            self._has_started = True
+            async with anyio.create_task_group() as tasks:
+                for runner in self._runners:
+                    tasks.start_soon(self._run_runner, runner)
+
+    async def _run_runner(self, runner: Runner) -> None:
+        try:
+            await runner.run()
+        except PlaitError as error:
+            self._failures.append(error)
+
+    async def _drain_on_stop(self, draining: anyio.CancelScope) -> None:
+        while not self._is_stopping() and not self._failures:  # events are not safe in signal handlers
+            await self._tick()
+        running = sum(runner.slots.running for runner in self._runners)
+        logger.info("Stopping; waiting for %d running handlers", running)
+        for runner in self._runners:
+            runner.stop()
+        draining.deadline = anyio.current_time() + self._settings.drain_timeout_s
+        while True:
+            await self._tick()
+
+    async def _tick(self) -> None:
+        await anyio.sleep(STOP_POLL_S)
+        self._awake_s = time.monotonic()
+
+
+def _usable_cores() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

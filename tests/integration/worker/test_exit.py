@@ -1,0 +1,132 @@
+"""A worker's process ends when it is told to."""
+
+import signal
+import socket
+
+import pytest
+
+import plait.blocking
+from plait.broker_process import BrokerProcess
+from tests.integration.worker.project import HANG_S
+
+
+@pytest.mark.parametrize(
+    "handler",
+    [
+        # asyncio joins its threads at exit
+        "await asyncio.to_thread(wait_for, 'never')",
+        pytest.param("wait_for('never')", marks=pytest.mark.verify),
+        # procrastinate-org/procrastinate#1591: a task that swallowed its cancellation held up the exit
+        pytest.param(
+            "while True: await asyncio.gather(asyncio.shield(asyncio.sleep(1)), swallow())",
+            marks=pytest.mark.verify,
+        ),
+    ],
+)
+def test_worker_exits_at_the_drain_timeout_whatever_a_coroutine_does(project, handler):
+    project.write(f"""
+    async def swallow():
+        while True:
+            try:
+                await asyncio.sleep(1)
+            except asyncio.CancelledError:
+                pass
+
+    @app.queue("jobs")
+    async def handle(value):
+        report("started")
+        {handler}
+    """)
+    project.publish("one")
+    worker = project.start("--drain-timeout=10ms")
+    project.events("started", 1)
+    worker.terminate()
+    assert worker.wait(HANG_S) == 0
+    assert project.client.queue("jobs").backlog().records == 1
+
+
+def test_worker_runs_its_exit_functions_and_leaves_the_application_s_threads(project):
+    project.write("""
+    import atexit
+
+    atexit.register(report, "atexit")
+
+    @app.queue("jobs")
+    def handle(value):
+        threading.Thread(target=wait_for, args=["never"], name="poller", daemon=False).start()
+    """)
+    project.publish("one")
+    worker = project.start()
+    project.wait_until_empty()
+    worker.terminate()
+    assert worker.wait(HANG_S) == 0
+    assert "these threads still run: poller" in project.log
+    assert project.events("atexit") == [[]]
+
+
+def test_forked_child_of_a_handler_can_be_terminated(project):
+    project.write("""
+    import multiprocessing
+
+    @app.queue("jobs", max_attempts=1)
+    def handle(value):
+        child = multiprocessing.get_context("fork").Process(target=wait_for, args=["never"])
+        child.start()
+        child.terminate()
+        child.join()
+        return child.exitcode
+    """)
+    worker = project.start()
+    assert project.client.queue("jobs").request("one", timeout_s=HANG_S).json() == -signal.SIGTERM
+    assert worker.poll() is None
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("flags", [(), ("--processes=1",)])
+def test_signal_during_the_start_ends_the_worker(project, flags):
+    """taskiq-python/taskiq#63: a signal before the end of the start was lost."""
+    project.write("""
+    import multiprocessing
+
+    @app.on_startup
+    def load():
+        if multiprocessing.parent_process() or not os.environ["FLAGS"]:
+            report("loading")
+            wait_for("never")
+
+    app.queue("jobs")(lambda value: None)
+    """)
+    worker = project.start("--drain-timeout=10ms", *flags, FLAGS="".join(flags))
+    project.events("loading", 1)
+    worker.terminate()
+    assert worker.wait(HANG_S) == 0
+
+
+@pytest.mark.verify
+def test_worker_exits_although_its_broker_has_stopped_answering(project, tmp_path):
+    """procrastinate-org/procrastinate#1513: a half-open connection held up the exit for ever."""
+    project.write("""
+    @app.queue("jobs")
+    def handle(value):
+        report("started")
+        wait_for("release")
+    """)
+    with BrokerProcess(tmp_path / "broker") as broker:
+        worker = project.start("--drain-timeout=1s", PLAIT_SERVER=broker.address)
+        with plait.blocking.connect(broker.address, namespace=project.variables["PLAIT_NAMESPACE"]) as client:
+            client.queue("jobs").publish("one")
+        project.events("started", 1)
+        broker.process.send_signal(signal.SIGSTOP)
+        project.touch("release")
+        worker.terminate()
+        try:
+            assert worker.wait(HANG_S) == 0
+        finally:
+            broker.process.send_signal(signal.SIGCONT)
+
+
+def test_port_that_is_in_use_is_reported(project):
+    project.write('app.queue("jobs")(lambda value: None)')
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        assert project.start(f"--http=127.0.0.1:{taken.getsockname()[1]}").wait(HANG_S) == 2
+    assert "Cannot serve HTTP on" in project.log
