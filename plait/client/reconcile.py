@@ -10,11 +10,12 @@ import logging
 from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache, partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import anyio
 
 from plait.client.destination import Description
+from plait.client.network.connection import Connection
 from plait.client.runtime.backoff import JitteredBackoff
 from plait.client.settings import log_warnings
 from plait.wire.errors import InUse, LimitReached, NotFound, PlaitError, StorageFull, Unavailable
@@ -32,15 +33,22 @@ from plait.wire.worker_settings import (
     worker_attributes,
 )
 
-if TYPE_CHECKING:
-    from plait.client.client import Client
-
 DEAD_LETTER_SUFFIX = ".dead"
 RESIZED = ("partitions", "replicas")
 """The settings that only a resize changes."""
 ATTEMPTS_MAX = 20
 """How often a change is planned, if other clients keep changing the attributes first."""
 logger = logging.getLogger("plait.client.settings")
+
+
+class Client(Protocol):
+    """The part of `plait.Client` that this module uses."""
+
+    _connection: Connection
+
+    async def _look_up(self, name: str) -> Description: ...
+    async def change(self, /, name: str, **settings: Any) -> Description: ...
+    async def resize(self, name: str, *, partitions: int = 0, replicas: int = 0) -> Description: ...
 
 
 class Plan(NamedTuple):
