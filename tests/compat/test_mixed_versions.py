@@ -8,6 +8,8 @@ from functools import partial
 import pytest
 
 import plait
+from plait.client.queues.admin import list_consumers
+from plait.worker.sources import QueueSource
 from tests.compat.internals import FEATURES
 from tests.compat.load_processes import finish, running_loads, wait_for_progress
 from tests.compat.processes import CURRENT, LAST_RELEASE, Broker, Version, extract_release, wait_until
@@ -33,6 +35,20 @@ def test_released_sdk_with_current_broker(release, tmp_path):
 def test_current_sdk_with_released_broker(release, tmp_path):
     with Broker(release, tmp_path) as broker:
         CURRENT.run(SCENARIO, broker.address, "", "populate", "check")
+        assert broker.logged_errors() == []
+
+
+async def test_current_worker_deploys_on_released_broker(release, tmp_path):
+    with Broker(release, tmp_path) as broker:
+        async with plait.connect(broker.address) as client:
+            await QueueSource("jobs", "jobs.dead", {"lease_ms": 5_000, "delay_ms": 7}).declare(client)
+            await client.change("jobs", delay_ms=8)
+            source = QueueSource("jobs", "failed", {"delay_ms": 7, "partitions": 2})
+            settings = (await source.declare(client)).settings
+            names = ("lease_ms", "delay_ms", "partitions", "dead_letter")
+            assert [settings[name] for name in names] == [30_000, 8, 2, "failed"]
+            async with await source.consume(client, 1):
+                assert await list_consumers(client._connection, "jobs") == []
         assert broker.logged_errors() == []
 
 

@@ -3,8 +3,9 @@
 import pytest
 from rich.cells import cell_len
 
-from plait.cli.top.figures import Figures, Selection, cells, totals
+from plait.cli.top.figures import Figures, Selection, cells, totals, with_clients
 from plait.cli.top.screen import Screen
+from plait.client.queues.admin import ClientConsumer
 
 STUCK = [{"code": "no_consumers", "severity": "warning"}]
 
@@ -27,6 +28,19 @@ def test_rates_survive_cached_figures_and_are_unknown_after_a_reset():
     assert not figures.has_rates
     assert rates(3_000, 30, 5) == rates(3_000, 30, 5) == (10, 2.5)
     assert rates(4_000, 1) == (None, None)
+
+
+@pytest.mark.parametrize(("width", "is_shown"), [(140, True), (70, False)])
+def test_clients_are_shown_if_there_is_room(monkeypatch, width, is_shown):
+    monkeypatch.setenv("COLUMNS", str(width))
+    monkeypatch.setenv("LINES", "15")
+    names = ["web-1:7", "web-1:7", "web-2:7", "web-3:7", "web-4:7", ""]
+    figures = Figures()
+    figures.update(with_clients([row("jobs", 0, 0)], [ClientConsumer("jobs", "", name, "", []) for name in names]))
+    screen = Screen("prod", figures, Selection("", "backlog", only_stuck=False), None)
+    screen.refresh()
+    (line,) = (each.plain for each in screen.lines() if each.plain.startswith("jobs"))
+    assert line.endswith("web-1:7, web-2:7, web-3:7 and 1 more" if is_shown else "ok")
 
 
 def test_unknown_figures_come_first_and_make_the_total_unknown():
