@@ -792,13 +792,13 @@ class Node:
             self.scheduler, lambda group, names: rpc.call(group, ReleaseLeasesRpc(names)), deleted
         )
         consumer_router = ConsumerRouter(
-            rpc, replicas, deleted, cleanup.enqueue, peers, environment.tasks, environment.clock
+            rpc, replicas, deleted, cleanup.enqueue, peers, self.scheduler, environment.tasks, environment.clock
         )
         # This object registers its handlers with `peers`, which keeps it alive.
         RemoteConsumers(self.scheduler, peers, replicas)
         self.status = self._make_status_service()
         self._resolver = NameResolver(metadata, environment.tasks)
-        self._attachments = Attachments(metadata.catalogue)
+        self._attachments = Attachments(metadata.catalogue, self.scheduler, rpc.leaders.node_id)
         context = self._broker_context()
         topology = Topology(context, self._announcements, self.groups, self._leader_balancer.is_healthy)
         return Broker(
@@ -992,6 +992,8 @@ class Node:
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
             self._attachments.reconcile()
             self.replicas.coordinators.on_partitions_added()
+        elif isinstance(result.command, ActivateFeatures):
+            self._attachments.reconcile()
         if result is None or isinstance(result.command, ChangeClusterSettings):
             for partition in self.replicas.all_partitions():
                 partition.update_limits()

@@ -27,6 +27,7 @@ Levels 5 to 10 are those of the releases (docs/operations/upgrades.md). A level 
     - Deduplication in topics and across partitions: the entry flag DEDUPLICATES_ANYWHERE, the partition commands
       360 to 363 (placement.py), and a topic's `dedup_window_ms`. Adding partitions to a queue.
     - Asking a topic's leader for a lag (CountUnreadRpc), and the coordinators for unread records (FindUnreadRpc).
+    - Consumers: shares of a credit pool (ChangeShares), and `Blame.SEVERAL` for a connection that held several.
     - Redis: a run of commands as one log entry, which is the partition command 380 or a stamp with a program.
     - Leases: a release with a delay.
 """

@@ -23,6 +23,7 @@ from plait.wire.native.features import PRIORITY_MAX
 from plait.wire.native.fields import boolean, integer
 from plait.wire.native.requests import core
 from plait.wire.native.requests.queue_admin import Claim
+from plait.wire.native.requests.transactions import TakeInTransaction
 from plait.wire.native.responses import DELIVER_RUNS_MAX, Delivered, Leased
 from replication.runtime.promise import Promise
 
@@ -37,17 +38,23 @@ CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive"
 class _Consumer:
     """One consumer on a connection. `attachment` is None until the broker has accepted it."""
 
-    __slots__ = ("_consumers", "attachment", "closed", "promise", "supports_probes", "tag")
+    __slots__ = ("_consumers", "attachment", "closed", "promise", "source", "supports_probes", "tag")
 
-    def __init__(self, consumers: SessionConsumers, tag: int) -> None:
+    def __init__(self, consumers: SessionConsumers, tag: int, source: tuple[str, str]) -> None:
         self._consumers = consumers
         self.tag = tag
+        self.source = source
+        """The name of the queue or topic, and of the subscription."""
         self.promise: Promise[Attachment] | None = None
         """Completes when the broker accepts or refuses the consumer, and then calls `attached`."""
         self.attachment: Attachment | None = None
         self.closed = False
         self.supports_probes = False
         """Whether the client answers a *probe*, an empty DELIVER, once it is ready for more records."""
+
+    @property
+    def held(self) -> int:
+        return self.attachment.held if self.attachment is not None else 0
 
     def attached(self, promise: Promise[Attachment]) -> None:
         attachment = promise.value
@@ -73,12 +80,19 @@ class _Consumer:
             self._consumers.on_closed(self, error)
 
     def detach(
-        self, *, cancelled: bool = False, seen: dict[int, tuple[int, int]] | None = None, excused: bool = False
+        self,
+        *,
+        cancelled: bool = False,
+        seen: dict[int, tuple[int, int]] | None = None,
+        excused: bool = False,
+        held_by_others: int = 0,
     ) -> Promise[None] | None:
         """End the consumer; see `Attachment.detach`. If it is still attaching, return None and detach later."""
         self.closed = True
         if self.attachment is not None:
-            return self.attachment.detach(cancelled=cancelled, seen=seen, excused=excused)
+            return self.attachment.detach(
+                cancelled=cancelled, seen=seen, excused=excused, held_by_others=held_by_others
+            )
         if self.promise is not None:
             self.promise.abandon()
         return None
@@ -110,7 +124,7 @@ class SessionConsumers:
         if request.prefetch > limits.prefetch_records_max:
             raise BadRequest(f"CONSUME: prefetch must be at most {limits.prefetch_records_max}; nothing was done")
         session = self._session
-        consumer = _Consumer(self, request.tag)
+        consumer = _Consumer(self, request.tag, (request.name, request.subscription))
         options = dict(_options(request.options))
         consumer.supports_probes = options.pop("probe", False)
         wanted = ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options)
@@ -134,6 +148,13 @@ class SessionConsumers:
         items = list(request.ranges)
         promise = attachment.settle(request.partition, request.action, request.span_ms, items, request.error)
         self._session.reply_with(correlation, promise, settled)
+
+    def on_acked_in_transaction(self, request: TakeInTransaction) -> None:
+        """Tell the consumer whose records these are. The request has no tag, so its source must identify it."""
+        source = request.name, request.subscription
+        consumers = [consumer for consumer in self._by_tag.values() if consumer.source == source]
+        if len(consumers) == 1 and consumers[0].attachment is not None:
+            consumers[0].attachment.on_acked_in_transaction(request.partition, request.ranges)
 
     def flow(self, request: core.Flow) -> None:
         """Pause or resume deliveries of further records to a consumer. Raises NotFound for an unknown tag."""
@@ -261,8 +282,10 @@ class SessionConsumers:
         """End all consumers and requeue their records. If `excused`, this does not use up `max_deliveries`."""
         consumers = self._by_tag
         self._by_tag = {}
+        # Any message of any consumer may have crashed the client.
+        held = sum(consumer.held for consumer in consumers.values())
         for consumer in consumers.values():
-            consumer.detach(excused=excused)
+            consumer.detach(excused=excused, held_by_others=held - consumer.held)
 
     def _find(self, tag: int) -> _Consumer:
         consumer = self._by_tag.get(tag)

@@ -97,6 +97,8 @@ class Blame(IntEnum):
     """The consumer was cancelled. It keeps the records that it has seen, and the others are requeued uncounted."""
     CANCELLED = 5
     """Like KEEP, and the queue's next single active consumer need not wait for the kept records."""
+    SEVERAL = 6
+    """The consumer crashed while its connection also held other records, so none of its own was held alone."""
 
 
 class Loss(NamedTuple):

@@ -665,9 +665,10 @@ class SharedSubscription:
         # `lost_several` is the set of consumers that held more than one.
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
-        # "Alone" also requires that the consumer held no records of other partitions. That is known if the blame
-        # is SOLE, or if the record was already a suspect, because suspects are delivered one at a time.
-        held_none_elsewhere = loss.blame == Blame.SOLE or state.suspicion > 0
+        # "Alone" also requires that the connection held no records elsewhere. SOLE and SEVERAL say whether it did.
+        # Otherwise a record that was already a suspect is taken to be alone, because it was delivered that way.
+        was_isolated = state.suspicion > 0 and loss.blame != Blame.SEVERAL
+        held_none_elsewhere = loss.blame == Blame.SOLE or was_isolated
         alone = held_none_elsewhere and state.consumer not in window.lost_several
         is_at_fault = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
         if consumer_failed and not state.suspicion:

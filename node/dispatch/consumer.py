@@ -8,6 +8,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from node.delivery.lease_owners import NO_DEADLINE_MS, connection_of
+from node.dispatch.credit_shares import Share, ShareChange, ShareReport
 from node.dispatch.poison_isolation import Isolation
 from plait.wire.batch import RecordRun
 from plait.wire.errors import PlaitError
@@ -54,7 +55,7 @@ class Consumer(Struct):
     """The lease owner's id (node/delivery/lease_owners.py)."""
     subscription: str
     prefetch: int
-    """Maximum unacknowledged records."""
+    """Maximum unacknowledged records in this partition."""
     lease_ms: int
     deliver: Callable[[list[LeasedRun]], None]
     """Receives leased records, or an empty list when one of this consumer's leases has timed out."""
@@ -89,6 +90,24 @@ class Consumer(Struct):
     """Whether it has left, or a reattached consumer with the same id has replaced it."""
     isolation: Isolation = field(default_factory=Isolation)
     """Limits its deliveries, so that it processes each suspected poison message alone."""
+    share: Share | None = None
+    """Set if `prefetch` is a share of the consumer's credit pool, and so may be 0 for a while."""
+
+    def change_share(self, change: ShareChange, report: Callable[[ShareReport], None]) -> None:
+        """Apply a change from the consumer's node. The first one turns `prefetch` into a share."""
+        if self.share is None:
+            self.share = Share(report, serial=0)
+        if change.serial <= self.share.serial:  # it was sent again
+            return
+        self.share.serial = change.serial
+        self.prefetch = change.limit
+        if change.is_pool_empty and self.share.wants_credit:
+            self.share.is_pool_empty = True
+
+    @property
+    def only_claims(self) -> bool:
+        """Whether it gets no records but those that it claims."""
+        return not self.prefetch and self.share is None
 
     @property
     def has_untimed_leases(self) -> bool:

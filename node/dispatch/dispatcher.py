@@ -71,6 +71,8 @@ class _ConsumerPool(Struct):
     consumers: dict[str, Consumer] = field(default_factory=dict)
     ranked: bool = False
     """Whether any consumer has attached with a non-zero priority."""
+    has_shares: bool = False
+    """Whether any consumer has had a share of a credit pool."""
     granted_ms: int = 0
     """When a consumer was last assigned records."""
     polled_ms: int = 0
@@ -86,7 +88,9 @@ class _ConsumerPool(Struct):
         """
         gets = [consumer for name, consumer in self.consumers.items() if is_node_owner(name)]
         candidates = [
-            consumer for name, consumer in self.consumers.items() if consumer.prefetch and not is_node_owner(name)
+            consumer
+            for name, consumer in self.consumers.items()
+            if not consumer.only_claims and not is_node_owner(name)
         ]
         first = min(candidates, key=lambda consumer: consumer.rank, default=None)
         if first is None:
@@ -156,6 +160,8 @@ class Dispatcher:
         self._room = 0  # how many more records the rate limit allows the current subscription in this turn
         self._last_attach_ms = 0
         self._timed_out: dict[str, Consumer] = {}  # by id, the consumers yet to be told of a lease timeout
+        self.watched: dict[str, Consumer] = {}
+        """By id, the consumers whose shares `report_shares` must look at."""
         self.allows_large_windows: Callable[[], bool] = lambda: False
         self.large = False
         """Whether the last `choose` used the higher in-flight limits. Its lease commands must then say so too."""
@@ -190,7 +196,7 @@ class Dispatcher:
         return False
 
     def needs_turn(self, proposed_next: int) -> bool:
-        return bool(self._timed_out or self._held_back) or self.may_choose(proposed_next)
+        return bool(self._timed_out or self._held_back or self.watched) or self.may_choose(proposed_next)
 
     def add(
         self,
@@ -223,6 +229,8 @@ class Dispatcher:
                 consumer.reserved += reservation.records
         if consumer.options.priority != 0:
             pool.ranked = True
+        if consumer.share is not None:
+            self.watch(consumer)
         self._held_back.pop(name, None)
         self._pending = deque(delivery for delivery in self._pending if delivery.consumer_id != name)
         held = shared.held_by(name, *delivered)
@@ -255,6 +263,32 @@ class Dispatcher:
             _, consumer = self._timed_out.popitem()
             if not consumer.detached:
                 consumer.deliver([])
+
+    def watch(self, consumer: Consumer) -> None:
+        """Have the next `report_shares` look at a consumer whose share, or its use, has changed."""
+        pool = self._pools.get(consumer.subscription)
+        if pool is not None and pool.consumers.get(consumer.consumer_id) is consumer:
+            pool.has_shares = True
+            self.watched[consumer.consumer_id] = consumer
+
+    def report_shares(self) -> None:
+        """Tell the consumers' nodes what this turn has changed about their shares. Call it after `choose`."""
+        for name, consumer in list(self.watched.items()):
+            share = consumer.share
+            if consumer.detached or share is None:
+                del self.watched[name]
+                continue
+            pool = self._pools[consumer.subscription]
+            used = consumer.prefetch - self._credit(pool, consumer)
+            retry_ms = share.end_turn(self.now_ms, consumer.prefetch, used, pool.ranked)
+            if retry_ms is not None:
+                self.retry_ms = min(self.retry_ms or retry_ms, retry_ms)
+            if used <= consumer.prefetch and not share.wants_credit:  # an ack changes nothing that is reported
+                del self.watched[name]
+
+    def has_reservations(self, consumer_id: str) -> bool:
+        """Return whether records are on their way to being leased to a consumer."""
+        return any(reservation.consumer.consumer_id == consumer_id for reservation in self._in_flight)
 
     def resume(self) -> None:
         """Deliver the records held back for consumers that are no longer paused."""
@@ -345,8 +379,18 @@ class Dispatcher:
             elif available > 0:
                 self._room = room
                 consumers = pool.active() if single else pool.consumers.values()
-                self._choose_in_pool(pool, consumers, proposed_next, reservation_max, available, reservations)
+                left = self._choose_in_pool(
+                    pool, consumers, proposed_next, reservation_max, available, reservations
+                )
+                if left > 0 and pool.has_shares:
+                    self._note_waiting_records(consumers)
         return reservations
+
+    def _note_waiting_records(self, consumers: Iterable[Consumer]) -> None:
+        for consumer in consumers:
+            if consumer.share is not None and not (consumer.paused or consumer.throttled):
+                consumer.share.has_waiting_records = True
+                self.watched[consumer.consumer_id] = consumer
 
     def holder_of(self, subscription: str, lease_id: int) -> Consumer | None:
         """Return the attached consumer that holds a replicated lease, if `anticipate_ack` may be used for it.
@@ -428,6 +472,7 @@ class Dispatcher:
         self._in_flight.clear()
         self._pending = EMPTY_DEQUE
         self._held_back.clear()
+        self.watched.clear()
         self._source.clear()
         for pool in pools.values():
             pool.selector.reset()
@@ -460,7 +505,7 @@ class Dispatcher:
     def is_out_of_credit(self, subscription: str, *, single: bool) -> bool:
         """Return whether a subscription has consumers with a prefetch, none of which can take a record."""
         pool = self._pools.get(subscription)
-        if pool is None or not any(consumer.prefetch for consumer in pool.consumers.values()):
+        if pool is None or all(consumer.only_claims for consumer in pool.consumers.values()):
             return False
         consumers = pool.active() if single else pool.consumers.values()
         return all(
@@ -497,19 +542,27 @@ class Dispatcher:
         reservation_max: int,
         available: int,
         reservations: list[Reservation],
-    ) -> None:
-        """Append one subscription's reservations to `reservations`, serving consumers of higher priority first."""
+    ) -> int:
+        """Append one subscription's reservations to `reservations`, serving consumers of higher priority first.
+
+        Returns how many of the `available` records are left.
+        """
         with_credit: list[tuple[Consumer, int]] = []
+        lowest_served: int | None = None  # a consumer of this priority may have credit in other partitions
         for consumer in consumers:
             if consumer.paused or consumer.throttled:
                 continue
             credit = self._credit(pool, consumer)
             if credit > 0:
                 with_credit.append((consumer, credit))
+            if pool.ranked and consumer.share is not None and not consumer.share.is_pool_empty:
+                priority = consumer.options.priority
+                lowest_served = priority if lowest_served is None else max(lowest_served, priority)
         if not pool.ranked:
-            self._distribute(pool, with_credit, proposed_next, reservation_max, available, reservations)
-            return
+            return self._distribute(pool, with_credit, proposed_next, reservation_max, available, reservations)
         for priority in sorted({consumer.options.priority for consumer, _ in with_credit}, reverse=True):
+            if lowest_served is not None and priority < lowest_served:
+                break
             equals = [
                 (consumer, credit) for consumer, credit in with_credit if consumer.options.priority == priority
             ]
@@ -517,7 +570,8 @@ class Dispatcher:
             # Lower priorities get records only once this one has no credit left. If it has some, it gets the rest
             # in the next turn.
             if available <= 0 or any(self._credit(pool, consumer) > 0 for consumer, _ in equals):
-                return
+                break
+        return available
 
     def _distribute(
         self,
@@ -566,6 +620,9 @@ class Dispatcher:
             if not has_reserved:  # nothing could be selected, as when the records or the work budget have run out
                 break
             pool.granted_ms = self.now_ms
+            if consumer.share is not None:
+                consumer.share.was_served = True
+                self.watched[consumer.consumer_id] = consumer
             # Round robin: move the consumer to the end.
             del pool.consumers[consumer.consumer_id]
             pool.consumers[consumer.consumer_id] = consumer

@@ -607,7 +607,32 @@ class PartitionLeader:
         else:
             self._admit(message, shared)
 
+    def _requeue_beyond_share(self, message: Attach, shared: SharedSubscription) -> bool:
+        """Requeue the records that a reattaching consumer has not received, if its share does not cover them.
+
+        Its node may have given that credit to other partitions meanwhile. Returns whether the attach must wait.
+        """
+        consumer = message.consumer
+        name = consumer.consumer_id
+        if self._dispatcher.has_reservations(name):  # wait for their leases, behind a harmless command
+            command = self._expiry.due_command(self._publishes.log_time_ms)
+        elif shared.leased_by(name) > consumer.prefetch and (runs := shared.held_by(name, *message.delivered)):
+            command = lease_commands.release(consumer.subscription, [run[:3] for run in runs])
+        else:
+            return False
+
+        def on_applied(result: Any) -> None:
+            self._on_attach_applied(message, shared, result if isinstance(result, PlaitError) else None)
+
+        if (earlier := self._dispatcher.find(name)) is not None:
+            self._dispatcher.remove(earlier)
+        self._lifecycle.expect(consumer)
+        self.proposals.add(command, on_applied)
+        return True
+
     def _admit(self, message: Attach, shared: SharedSubscription) -> None:
+        if message.consumer.share is not None and self._requeue_beyond_share(message, shared):
+            return
         if self._policy.single and message.consumer.options.since_ms == UNRANKED:  # its first attach
             # The single active consumer is the one that attached first, by log time. Propose a harmless command to
             # replicate the current time, so that later leaders rank new consumers after this one.
@@ -628,7 +653,7 @@ class PartitionLeader:
                 self._dispatcher.remove(consumer)
 
     def _release_consumers(self, message: ConsumersGone) -> None:
-        commands = self._expiry.release_commands(message.consumers, message.loss)
+        commands = self._expiry.release_commands(message.consumers, message.loss, message.held_elsewhere)
         self._detach(message.consumers)
         if message.cancelled:
             self._lifecycle.on_cancelled(message.consumers, message.promise)
@@ -643,7 +668,8 @@ class PartitionLeader:
     def _claim(self, message: Submit) -> None:
         """Propose moving other consumers' leases to a consumer, which must be attached to this partition."""
         _, subscription, consumer_id, lease_ms, ranges, idle_ms, limit, count_delivery = message.command
-        if self._dispatcher.find(consumer_id) is None:
+        consumer = self._dispatcher.find(consumer_id)
+        if consumer is None:
             error = f"the consumer is not attached to {self._replica.name}; nothing was claimed; try again"
             message.promise.reject(Unavailable(error))
             return
@@ -651,6 +677,8 @@ class PartitionLeader:
         def on_claimed(result: Any) -> None:
             if not isinstance(result, PlaitError):
                 self._dispatcher.deliver_lease(consumer_id, subscription, *result)
+                if consumer.share is not None:
+                    self._dispatcher.watch(consumer)
             message.promise.complete(result)
 
         shared = self._state.shared.get(subscription)
@@ -669,6 +697,8 @@ class PartitionLeader:
             self._dispatcher, self._publishes, self._state, self._replica.topic.settings
         )
         self.proposals.commands += leases
+        if self._dispatcher.watched:
+            self._dispatcher.report_shares()
         if soft_leases:
             # Set them aside until ReadIndex confirms the leadership. The callback gets the id to find them by.
             self._replica.read_index().then(

@@ -87,6 +87,8 @@ class ConsumersGone(Struct):
     cancelled: bool = False
     """Whether the clients cancelled explicitly, and so are not expected to reconnect."""
     loss: Loss = CRASHED
+    held_elsewhere: int | None = None
+    """How many records the connection held in its other consumers and partitions, or None if that is unknown."""
 
 
 class NodesChanged(Struct):

@@ -14,7 +14,9 @@ records. A `group` is a partition's Raft group. Posting `Poll` makes a local par
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
 from typing import Any, Protocol
 
 from cluster.placement.leader_lookup import LeaderSearch, Wait
@@ -28,13 +30,17 @@ from node.dispatch.consumer import (
     DispatchOptions,
     LeasedRun,
 )
+from node.dispatch.credit_shares import Share, ShareChange, ShareReport
 from node.partition.mailbox import Attach, Poll
 from node.raft_groups.transient_errors import is_transient
 from node.replicas import Replicas
+from node.routing.credit_pool import CreditPool, Link, PooledShare
 from node.routing.messages import (
     DETACHED_ROW_LENGTH,
+    SHARE_ROW_LENGTH,
     TIMED_OUT_ROW_LENGTH,
     AttachConsumer,
+    ChangeShares,
     ConsumerAttached,
     ConsumerDetached,
     DeliveredRun,
@@ -42,6 +48,7 @@ from node.routing.messages import (
     OpenSession,
     PauseConsumer,
     SetPrefetch,
+    ShareReported,
     ThrottleConsumer,
 )
 from node.routing.remote_consumers import CHANNEL, DELIVERIES, FOREVER_MS
@@ -53,6 +60,7 @@ from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, NotLeader, PlaitError, Unavailable, from_wire
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
+from replication.runtime.actor import ActorScheduler
 from replication.runtime.environment import NS_PER_MS, Clock, Tasks
 from replication.runtime.peer_messages import Message
 from replication.runtime.promise import Promise, rejected, resolved
@@ -61,6 +69,10 @@ REATTACH_MS = 20_000
 """How long a consumer searches for a new leader before its client gets an error."""
 RETRY_MS = 100
 """Pause before a request that must be applied is sent again."""
+SHARE_REQUESTS_MAX = 16
+"""Maximum requests in flight that change shares, per session. Further changes wait, and then go together."""
+SHARE_ROWS_MAX = 1_000
+"""Maximum changes in one such request, so that they fit in its header."""
 
 _Delivery = tuple[list[list[Any]], memoryview]
 """The rows and the payload of a DeliveryFrame."""
@@ -104,6 +116,13 @@ class ConsumerProxy:
         self.closed = False
         self.delivered: Delivered = NOTHING_DELIVERED
         """The (lease id, offset) of the last delivered record. Later deliveries compare as greater."""
+        self.held = 0
+        """The records that were delivered and that the client has not settled.
+
+        This can be too high, because a lease can end without the client, as in a timeout or a purge.
+        """
+        self.share: PooledShare | None = None
+        """Set if `prefetch` is a share of a credit pool."""
         self.session: _Session | None = None
         """The session with the remote leader, while attached or attaching there."""
         self.timed_out: Callable[[], None] = lambda: self.pause(False)
@@ -118,8 +137,11 @@ class ConsumerProxy:
         self._on_cancelled = on_cancelled
         self._local: Consumer | None = None
         """The dispatcher's consumer, while attached or attaching to a local leader."""
+        self._pool: CreditPool | None = None
+        self._ended_lease_id = -1  # the leases up to this id are known to have ended, and are not in `held`
         self._searching = False
-        self._release: tuple[bool, Loss] = False, CRASHED  # `cancelled` and `loss`, saved by `close`
+        self._outage_ms = 0  # the time of the searches that have failed since the last attach
+        self._release = ReleaseLeasesRpc([consumer_id])  # `close` fills in the rest
 
     @property
     def is_attached(self) -> bool:
@@ -163,18 +185,61 @@ class ConsumerProxy:
         elif self.session is not None:
             self.session.set_prefetch(self.number, prefetch)
 
-    def close(self, *, cancelled: bool = False, loss: Loss = CRASHED) -> Promise[None]:
+    def join(self, pool: CreditPool) -> None:
+        """Let `pool` set this partition's prefetch from now on."""
+        self._pool = pool
+        self.share = pool.add(self)
+        if self._local is not None or self.session is not None:
+            pool.on_attaching(self.share)
+            self.resend_share()
+
+    def change_share(self, change: ShareChange) -> None:
+        self.prefetch = change.limit
+        if self._local is not None:
+            self._local.change_share(change, self.on_report)
+            partition = self._router.replicas.partition_of(self.group)
+            if partition is not None:
+                partition.dispatcher.watch(self._local)
+                partition.post(Poll(), always=True)
+        elif self.session is not None:
+            self.session.change_share(self.number, change)
+
+    def resend_share(self) -> None:
+        if self.share is not None:
+            self.change_share(ShareChange(self.share.serial, self.share.limit))
+
+    def on_report(self, report: ShareReport) -> None:
+        if self._pool is not None and self.share is not None:
+            if not report.used:
+                self._forget_held()
+            self._pool.on_report(self.share, report)
+
+    def on_settled(self, items: Sequence[tuple[int, int, int]]) -> None:
+        """Note that the client is done with some records, given as (lease id, first offset, last offset)."""
+        for lease_id, first, last in items:
+            if lease_id > self._ended_lease_id:
+                self.held = max(0, self.held - (last - first + 1))
+        if self._pool is not None and self.share is not None and self.share.link is Link.DETACHED:
+            self._pool.wake()  # no leader will report the free credit
+
+    def _forget_held(self) -> None:
+        self.held = 0
+        self._ended_lease_id, _ = self.delivered
+
+    def close(
+        self, *, cancelled: bool = False, loss: Loss = CRASHED, held_elsewhere: int | None = None
+    ) -> Promise[None]:
         """Close the consumer. Resolves once its leases are released or the release is queued for retry.
 
         `cancelled` means that the client asked for this. `loss` says which unacknowledged deliveries count toward
-        `max_deliveries`. A consumer that has received nothing and is still searching for a leader resolves at
-        once.
+        `max_deliveries`, and `held_elsewhere` is as in `ConsumersGone`. A consumer that has received nothing and
+        is still searching for a leader resolves at once.
         """
         self.closed = True
-        self._release = cancelled, loss
+        self._release = ReleaseLeasesRpc([self.consumer_id], cancelled, loss, held_elsewhere)
         is_unused = self._searching and self.delivered == NOTHING_DELIVERED
         self._detach()
-        released = self._router.release_leases(self, cancelled, loss)
+        released = self._router.release_leases(self, self._release)
         return resolved(None) if is_unused else released
 
     def deliver(self, runs: list[LeasedRun]) -> None:
@@ -188,6 +253,12 @@ class ConsumerProxy:
             # Only a suspected poison message has an `isolation_ms`.
             admitted = [leased for leased in fresh if not leased.isolation_ms or self.admits(leased)]
             if admitted:
+                records = 0
+                for leased in admitted:
+                    records += leased.run.count
+                self.held += records
+                if self._pool is not None and self.share is not None:
+                    self._pool.on_delivered(self.share, records)
                 self._receiver.deliver(self._partition, admitted)
 
     def on_detached(self, error: PlaitError) -> None:
@@ -222,6 +293,8 @@ class ConsumerProxy:
             self.session.consumers.pop(self.number, None)
         self.session = None
         self._local = None
+        if self._pool is not None and self.share is not None:
+            self._pool.on_detached(self.share)
 
     async def _reattach(self) -> None:
         try:
@@ -232,6 +305,9 @@ class ConsumerProxy:
             # cancel the consumer, so that its client can move to another node.
             may_retry = is_transient(error) and self.is_served()
             if may_retry and not self._router.outages.is_served_elsewhere(self.group):
+                self._outage_ms += REATTACH_MS
+                if self._outage_ms >= self.lease_ms:  # its leases could not be extended, so they use no credit
+                    self._forget_held()
                 self.on_detached(error)  # starts another search
             elif not self.closed:
                 self._on_cancelled(error)
@@ -246,7 +322,7 @@ class ConsumerProxy:
         # If the consumer was closed meanwhile, the leader may have got the release before the attach. Release
         # again, because its new leases would never time out.
         if self.closed and self.lease_ms == NO_DEADLINE_MS:
-            self._router.release_leases(self, *self._release)
+            self._router.release_leases(self, self._release)
 
     async def _search(self, search_ms: int) -> None:
         clock = self._router.clock
@@ -262,6 +338,8 @@ class ConsumerProxy:
                 if clock.monotonic_ns() >= deadline_ns:
                     raise search_timeout_error(error, self.group, self._router.outages)
                 continue
+            if self._pool is not None and self.share is not None:
+                self._pool.on_attaching(self.share)
             try:
                 if step.node == self._router.node_id:
                     await self._attach_local()
@@ -276,6 +354,7 @@ class ConsumerProxy:
                 continue
             # The consumer may have been detached again while it attached. The search then goes on.
             if self.session is not None or self._local is not None or self.closed:
+                self._outage_ms = 0
                 return
 
     async def _attach_local(self) -> None:
@@ -290,6 +369,8 @@ class ConsumerProxy:
             paused=self.paused,
             throttled=self.throttled,
         )
+        if self.share is not None:
+            consumer.share = Share(self.on_report, self.share.serial)
         self._local = consumer
         message = Attach(consumer, self.delivered)
         post(self._router.replicas, self.group, message, message.promise)
@@ -302,13 +383,17 @@ class ConsumerProxy:
         session.consumers[self.number] = self
         sent_paused = self.paused
         sent_prefetch = self.prefetch
+        was_pooled = self.share is not None
         self._set_attach_time(await session.attach(self))
         # Send what has changed during the attach. The request has no field for throttling.
         if sent_paused is not self.paused:
             session.pause(self.number, self.paused)
         if self.throttled:
             session.throttle(self.number, throttled=True)
-        if sent_prefetch != self.prefetch:
+        if self.share is not None:
+            if not was_pooled:
+                self.resend_share()
+        elif sent_prefetch != self.prefetch:
             session.set_prefetch(self.number, self.prefetch)
 
 
@@ -328,6 +413,8 @@ class _Session:
         """Puts the delivery frames back into the order in which the leader sent them."""
         self.stream.begin((number, 0))  # a stream's id is (session, stream number), and a session has only one
         self._peers = peers
+        self._share_changes: dict[int, ShareChange] = {}  # by consumer number, those that are not sent yet
+        self._share_requests = 0
         # The leader answers this request only when the session ends.
         peers.call(node, CHANNEL, OpenSession(number).to_head(), timeout_ms=FOREVER_MS).then(self._on_closed)
 
@@ -347,6 +434,8 @@ class _Session:
         )
         if consumer.options != DEFAULT_DISPATCH_OPTIONS:
             request.options = list(consumer.options)
+        if consumer.share is not None:
+            request.share_serial = consumer.share.serial
         head, _ = await self._call(request).wait()
         return ConsumerAttached.from_head(head).since_ms
 
@@ -361,6 +450,24 @@ class _Session:
     def set_prefetch(self, number: int, prefetch: int) -> None:
         self._call(SetPrefetch(self.number, number, prefetch))
 
+    def change_share(self, number: int, change: ShareChange) -> None:
+        self._share_changes[number] = change
+        self._send_shares()
+
+    def _send_shares(self) -> None:
+        while self._share_changes and self._share_requests < SHARE_REQUESTS_MAX and not self.closed:
+            numbers = list(islice(self._share_changes, SHARE_ROWS_MAX))
+            rows = [[number, *self._share_changes.pop(number)] for number in numbers]
+            self._share_requests += 1
+            self._call(ChangeShares(self.number, rows)).then(partial(self._on_shares_sent, numbers))
+
+    def _on_shares_sent(self, numbers: list[int], done: Promise[ReceivedResponse]) -> None:
+        self._share_requests -= 1
+        if done.error is not None:  # an overloaded link refuses a request, and the session goes on
+            for consumer in filter(None, map(self.consumers.get, numbers)):
+                consumer.call_later(RETRY_MS, consumer.resend_share)
+        self._send_shares()
+
     def _call(self, request: Message) -> Promise[ReceivedResponse]:
         return self._peers.call(self.node, CHANNEL, request.to_head(), timeout_ms=RPC_TIMEOUT_MS)
 
@@ -372,8 +479,8 @@ class _Session:
     def _dispatch(self, rows: list[list[Any]], raw: memoryview) -> None:
         """Pass a frame's records to their consumers.
 
-        A row describes a run whose bytes are in `raw`, a lease timeout or a detach. A consumer's runs are gathered
-        and delivered together: before its next timeout or detach, or else at the end of the frame.
+        A row describes a run whose bytes are in `raw`, a lease timeout, a share or a detach. A consumer's runs are
+        gathered and delivered together: before its next row of another kind, or else at the end of the frame.
         """
         position = 0
         runs: dict[int, list[LeasedRun]] = {}  # by consumer number
@@ -391,6 +498,11 @@ class _Session:
                 self._deliver(number, runs.pop(number, []))
                 if number in self.consumers:
                     self.consumers[number].on_detached(from_wire(detached.error_code, detached.error_message, {}))
+            elif length == SHARE_ROW_LENGTH:
+                number = ShareReported.from_head(row).consumer
+                self._deliver(number, runs.pop(number, []))
+                if number in self.consumers:
+                    self.consumers[number].on_report(ShareReport(*row[1:]))
             else:
                 sent = DeliveredRun(*row)  # faster than `from_head`
                 end = position + sent.size_bytes
@@ -427,12 +539,14 @@ class ConsumerRouter:
         is_deleted: Callable[[int], bool],
         retry_release: Callable[[int, list[str]], None],
         peers: Peers,
+        scheduler: ActorScheduler,
         tasks: Tasks,
         clock: Clock,
     ) -> None:
         """`retry_release(group, consumer_ids)` queues a failed lease release for retry."""
         self.replicas = replicas
         self.is_deleted = is_deleted
+        self.scheduler = scheduler
         self.tasks = tasks
         self.clock = clock
         self.node_id = rpc.leaders.node_id
@@ -477,17 +591,18 @@ class ConsumerRouter:
         elif is_transient(error):
             self._rpc.leaders.invalidate(group, node)
 
-    def release_leases(self, consumer: ConsumerProxy, cancelled: bool, loss: Loss) -> Promise[None]:
+    def release_leases(self, consumer: ConsumerProxy, request: ReleaseLeasesRpc) -> Promise[None]:
         """Ask the leader to release a consumer's leases, and queue a retry on failure."""
-        request = ReleaseLeasesRpc([consumer.consumer_id], cancelled, loss)
         # KEEP leaves a cancelled consumer the leases of what it has received, so that it can still ack them.
         # `_retry_release` would release those too, so repeat this exact request instead.
-        if loss.blame == Blame.KEEP:
+        if request.loss.blame == Blame.KEEP:
             return self.call_until_applied(consumer.group, request)
         done: Promise[None] = Promise()
 
         def on_result(pending: Promise[None]) -> None:
-            if pending.error is not None:
+            if pending.error is not None and request.held_elsewhere and consumer.held:
+                self.call_until_applied(consumer.group, request)  # `_retry_release` would blame its records
+            elif pending.error is not None:
                 self._retry_release(consumer.group, [consumer.consumer_id])
             done.resolve(None)
 

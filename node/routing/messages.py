@@ -106,6 +106,8 @@ class AttachConsumer(Message):
     """This and `delivered_lease_id` identify the last record that the consumer has received."""
     options: list[Any] = field(default_factory=list)
     """The fields of `DispatchOptions`, or empty for the default options."""
+    share_serial: int = 0
+    """Above 0, `prefetch` is a share of a credit pool, and this is its `ShareChange.serial`."""
 
 
 class ConsumerAttached(Message):
@@ -139,6 +141,15 @@ class SetPrefetch(Message):
     prefetch: int
 
 
+class ChangeShares(Message):
+    """Changes consumers' shares of their credit pools. ShareReported confirms each. Needs feature level 11."""
+
+    TAG = 6
+    session: int
+    rows: list[Any]
+    """Each is a consumer's number, followed by the fields of `ShareChange`."""
+
+
 # The channel "deliveries", from the leader to a consumer's node, served by consumer_proxy.py.
 
 
@@ -148,7 +159,7 @@ class DeliveryFrame(Message):
     session: int
     sequence: int
     rows: list[Any]
-    """Heads of DeliveredRun, LeaseTimedOut and ConsumerDetached. Only their lengths tell them apart."""
+    """Heads of the messages below. Only their lengths tell them apart."""
 
 
 class DeliveredRun(Message, gc=False):
@@ -177,5 +188,16 @@ class ConsumerDetached(Message):
     error_message: str
 
 
+class ShareReported(Message, gc=False):
+    """`ShareReport` describes the fields. Only a consumer that has a share gets this."""
+
+    consumer: int
+    serial: int
+    used: int
+    wants_credit: bool
+    awaits_answer: bool
+
+
+SHARE_ROW_LENGTH = len(ShareReported.__struct_fields__)
 TIMED_OUT_ROW_LENGTH = len(LeaseTimedOut.__struct_fields__)
 DETACHED_ROW_LENGTH = len(ConsumerDetached.__struct_fields__)

@@ -19,11 +19,13 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
+from node.dispatch.credit_shares import Share, ShareChange, ShareReport
 from node.partition.consuming.orphaned_leases import has_owner_without_deadline
 from node.partition.mailbox import Attach, Detach, PeerDown, Poll
 from node.replicas import Replicas
 from node.routing.messages import (
     AttachConsumer,
+    ChangeShares,
     ConsumerAttached,
     ConsumerDetached,
     DeliveryFrame,
@@ -31,6 +33,7 @@ from node.routing.messages import (
     OpenSession,
     PauseConsumer,
     SetPrefetch,
+    ShareReported,
     ThrottleConsumer,
 )
 from node.rpc.base import post
@@ -63,8 +66,8 @@ PRUNE_THRESHOLD = 1_024
 FOREVER_MS = 1 << 40
 """An effectively infinite timeout for OpenSession, which is answered only when the session ends."""
 
-Item = tuple[int, list[LeasedRun] | PlaitError]
-"""A consumer number with either the records to deliver to it or the error that detached it."""
+Item = tuple[int, list[LeasedRun] | ShareReport | PlaitError]
+"""A consumer number with the records to deliver to it, a report on its share, or the error that detached it."""
 
 
 class _RemoteConsumer(Struct, frozen=True):
@@ -106,6 +109,8 @@ class Session(Actor):
             DispatchOptions(*request.options),
             paused=request.paused or self._congested,
         )
+        if request.share_serial:
+            consumer.share = Share(partial(self._report, number), request.share_serial)
         response: Promise[Response] = Promise()
         message = Attach(consumer, (request.delivered_lease_id, request.delivered_offset))
         remote = _RemoteConsumer(request.group, consumer)
@@ -137,6 +142,15 @@ class Session(Actor):
             remote.consumer.prefetch = prefetch
             partition = self._replicas.partition_of(remote.group)
             if partition is not None:
+                partition.post(Poll(), always=True)
+
+    def change_share(self, number: int, change: ShareChange) -> None:
+        remote = self._consumers.get(number)
+        if remote is not None:
+            remote.consumer.change_share(change, partial(self._report, number))
+            partition = self._replicas.partition_of(remote.group)
+            if partition is not None:
+                partition.dispatcher.watch(remote.consumer)
                 partition.post(Poll(), always=True)
 
     def close(self) -> None:
@@ -196,6 +210,10 @@ class Session(Actor):
             self._update_backpressure()  # check now, before other consumers are leased more
         self._wake()
 
+    def _report(self, number: int, report: ShareReport) -> None:
+        self._items.append((number, report))
+        self._wake()
+
     def _on_detached(self, number: int, error: PlaitError) -> None:
         self._consumers.pop(number, None)
         self._paused.pop(number, None)
@@ -219,6 +237,8 @@ class Session(Actor):
                 rows.append(LeaseTimedOut(number).to_head())
             elif isinstance(item, PlaitError):
                 rows.append(ConsumerDetached(number, item.code, item.message[:MESSAGE_CHARACTERS]).to_head())
+            elif isinstance(item, ShareReport):
+                rows.append(ShareReported(number, *item).to_head())
             else:
                 run = item.run
                 run_bytes = len(run.body)
@@ -244,7 +264,7 @@ class Session(Actor):
         pending = self._peers.call(self._node, DELIVERIES, head, bodies, DELIVERY_TIMEOUT_MS)
         pending.then(partial(self._on_acknowledged, size_bytes))
 
-    def _dequeue_frame(self) -> Iterator[tuple[int, LeasedRun | PlaitError | None]]:
+    def _dequeue_frame(self) -> Iterator[tuple[int, LeasedRun | ShareReport | PlaitError | None]]:
         """Dequeue as many items as fit in one delivery frame. Yields None for a lease timeout."""
         runs = 0
         size_bytes = 0
@@ -252,6 +272,10 @@ class Session(Actor):
             number, item = self._items.popleft()
             if isinstance(item, PlaitError):
                 runs += 8  # its message takes about as much of the header as this many runs
+                yield number, item
+                continue
+            if isinstance(item, ShareReport):
+                runs += 1
                 yield number, item
                 continue
             if not item:  # a lease timed out
@@ -310,7 +334,7 @@ class RemoteConsumers:
         match head:  # an attach is decoded in full only once its session has been found
             case [AttachConsumer.TAG, int(session_number), *_]:
                 return self._attach(node, session_number, head)
-        match parse(head, PauseConsumer, ThrottleConsumer, SetPrefetch, OpenSession):
+        match parse(head, ChangeShares, PauseConsumer, ThrottleConsumer, SetPrefetch, OpenSession):
             case OpenSession(session_number):
                 return self._open(node, session_number)
             case PauseConsumer(session_number, consumer_number, paused):
@@ -322,6 +346,10 @@ class RemoteConsumers:
             case SetPrefetch(session_number, consumer_number, prefetch):
                 if session := self._session(node, session_number):
                     session.set_prefetch(consumer_number, prefetch)
+            case ChangeShares(session_number, rows):
+                if session := self._session(node, session_number):
+                    for consumer_number, *change in rows:
+                        session.change_share(consumer_number, ShareChange(*change))
             case _:
                 raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
         return acknowledged()

@@ -199,23 +199,30 @@ class ReleaseLeasesRpc(MailboxRpc[None]):
     """Whether the clients cancelled the consumers explicitly."""
     loss: Loss = CRASHED
     """Says which of the released deliveries count toward `max_deliveries`."""
+    held_elsewhere: int | None = None
+    """See `ConsumersGone`. Nodes of 0.5 ignore it."""
 
     def message(self, promise: Promise[None]) -> object:
-        return ConsumersGone(self.consumers, promise, self.cancelled, self.loss)
+        return ConsumersGone(self.consumers, promise, self.cancelled, self.loss, self.held_elsewhere)
 
     def needs_confirmation(self, result: None) -> bool:
         # Confirm that this node still leads. A newer leader may have granted leases that are unknown here.
         return True
 
     def encode_request(self) -> Response:
-        return [self.cancelled, *map(int, self.loss)], [encode_plain(self.consumers)]
+        fields = [self.cancelled, *map(int, self.loss)]
+        if self.held_elsewhere is not None:
+            fields.append(self.held_elsewhere)
+        return fields, [encode_plain(self.consumers)]
 
     @classmethod
     def decode_request(cls, fields: list[Any], payload: memoryview) -> ReleaseLeasesRpc:
         consumers = [str(consumer) for consumer in decode_plain(bytes(payload))]
         cancelled, *loss_fields = fields
-        loss = Loss(*loss_fields[: len(Loss._fields)])  # a newer node may send more fields than this one knows
-        return cls(consumers, bool(cancelled), loss)
+        loss = Loss(*loss_fields[: len(Loss._fields)])
+        later_fields = loss_fields[len(Loss._fields) :]  # a newer node may send more than this one knows
+        held_elsewhere = later_fields[0] if later_fields else None
+        return cls(consumers, bool(cancelled), loss, held_elsewhere)
 
 
 @rpc(25, HEADER)

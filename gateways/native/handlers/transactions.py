@@ -56,6 +56,7 @@ def acknowledge(session: Session, request: transactions.TakeInTransaction, _: me
     def settled(value: Settled) -> list[Buffer]:
         return responses.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
 
+    session.consumers.on_acked_in_transaction(request)
     promise = session.broker.transactions.acknowledge(
         _key(request),
         request.name,

@@ -1,6 +1,7 @@
 """A consumer's attachment to a queue or shared subscription.
 
-An attachment has one `ConsumerProxy` per partition, including partitions that are added later.
+An attachment has one `ConsumerProxy` per partition, including partitions that are added later. With several
+partitions, a `CreditPool` moves the consumer's prefetch between them.
 
 A suspect is isolated: the consumer gets nothing else while it holds one.
 """
@@ -14,6 +15,7 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import Catalogue
+from cluster.model.features import LEVEL_11
 from cluster.model.topic_settings import LEASE_MS_MAX, QueueSettings
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.record_state import Blame, Loss
@@ -21,11 +23,13 @@ from node.delivery.subscription import Settled
 from node.dispatch.consumer import NOTHING_DELIVERED, Delivered, LeasedRun
 from node.raft_groups.transient_errors import is_transient
 from node.routing.consumer_proxy import ConsumerProxy
+from node.routing.credit_pool import CreditPool
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
 from node.state.commands import leases
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
 from plait.wire.headers.dead_letters import shorten_error
+from replication.runtime.actor import ActorScheduler
 from replication.runtime.promise import Promise, all_of, rejected
 
 CLAIM_RECORDS_MAX = 10_000
@@ -36,7 +40,7 @@ PARTITION_SEARCH_MS = 1_000
 """How long a new consumer waits for one partition's leader before it starts with the others."""
 
 ProxyFactory = Callable[[int, int, int], ConsumerProxy]
-"""Creates a proxy from (partition number, Raft group, partition count)."""
+"""Creates a proxy from (partition number, Raft group, prefetch)."""
 
 
 def settle_command(
@@ -71,6 +75,11 @@ def settle_command(
     return leases.extend(subscription, encoded, span_ms)
 
 
+def _fixed_share(prefetch: int, partitions: int) -> int:
+    """Return each partition's prefetch for a consumer without a credit pool."""
+    return max(1, prefetch // partitions) if prefetch else 0
+
+
 class Attachment:
     """One consumer, attached to all partitions of a queue or shared subscription."""
 
@@ -80,6 +89,7 @@ class Attachment:
         attachments: Attachments,
         topic_id: int,
         subscription: str,
+        prefetch: int,
         create_proxy: ProxyFactory,
         on_closed: Callable[[PlaitError], None],
     ) -> None:
@@ -93,7 +103,10 @@ class Attachment:
         self.is_over_quota = False
         self._throttled = False
         self._stalled = False  # from a lease's timeout until `alive`
-        self._prefetch = 0  # 0 until `set_prefetch`
+        self.changed_prefetch = 0
+        """The limit given to `set_prefetch`, or 0."""
+        self._prefetch = prefetch
+        self._pool: CreditPool | None = None
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._has_uncounted_claims = False
         """Whether this consumer has used `claim` without raising the records' delivery counts.
@@ -120,9 +133,9 @@ class Attachment:
         return [proxy.consumer_id for proxy in self._proxies]
 
     @property
-    def changed_prefetch(self) -> int:
-        """The limit given to `set_prefetch`, or 0."""
-        return self._prefetch
+    def held(self) -> int:
+        """How many delivered records the client has not settled; see `ConsumerProxy.held`."""
+        return sum(proxy.held for proxy in self._proxies)
 
     @property
     def may_reattach(self) -> bool:
@@ -166,10 +179,18 @@ class Attachment:
             command = settle_command(self._subscription, action, span_ms, items, text)
         except PlaitError as error:
             return rejected(error)
-        if self._suspect is not None and action != "extend":
-            for lease_id, _, _ in items:
-                self._end_isolation((partition, lease_id))
-        return self._rpc.call(self._proxies[partition].group, SettleLeasesRpc(command))
+        proxy = self._proxies[partition]
+        if action != "extend":
+            proxy.on_settled(items)
+            if self._suspect is not None:
+                for lease_id, _, _ in items:
+                    self._end_isolation((partition, lease_id))
+        return self._rpc.call(proxy.group, SettleLeasesRpc(command))
+
+    def on_acked_in_transaction(self, partition: int, items: Sequence[tuple[int, int, int]]) -> None:
+        """Note an ack that does not go through `settle`."""
+        if 0 <= partition < len(self._proxies):
+            self._proxies[partition].on_settled(items)
 
     def settle_until_applied(
         self, partition: int, action: str, items: Sequence[tuple[int, int, int]]
@@ -179,13 +200,19 @@ class Attachment:
             for lease_id, _, _ in items:
                 self._end_isolation((partition, lease_id))
         command = settle_command(self._subscription, action, span_ms=0, items=items)
-        return self._proxies[partition].call_until_applied(SettleLeasesRpc(command))
+        proxy = self._proxies[partition]
+        proxy.on_settled(items)
+        return proxy.call_until_applied(SettleLeasesRpc(command))
 
     def set_prefetch(self, prefetch: int) -> None:
         """Change the prefetch limit of an AMQP-style consumer (`ConsumerOptions.hold`). It must be positive."""
+        self.changed_prefetch = prefetch
         self._prefetch = prefetch
+        if self._pool is not None:
+            self._pool.set_prefetch(prefetch)
+            return
         for proxy in self._proxies:
-            proxy.set_prefetch(max(1, prefetch // len(self._proxies)))
+            proxy.set_prefetch(_fixed_share(prefetch, len(self._proxies)))
 
     def claim(
         self, partition: int, ranges: Sequence[tuple[int, int]], idle_ms: int, limit: int, counts: bool
@@ -221,12 +248,16 @@ class Attachment:
         self._attachments.add(self)
         topic = self._attachments.catalogue.topic_by_id(self.topic_id)  # partitions may have been added
         self.grow(groups if topic is None else topic.groups)
+        if self._pool is not None:
+            self._pool.spread()
         try:
             await self._attach_partitions()
         except PlaitError:
             self.detach()
             raise
         self._attached = True
+        if self._pool is not None:
+            self._pool.start()
         self.resume()  # deliveries start only once the caller has the attachment
         return self
 
@@ -271,9 +302,16 @@ class Attachment:
 
     def grow(self, groups: Sequence[int]) -> None:
         """Create a `ConsumerProxy` for each new partition. `groups` has the Raft group id of every partition."""
+        # Below this level, a leader may be unable to report on a share.
+        may_pool = self._attachments.catalogue.features >= LEVEL_11
+        if may_pool and self._pool is None and self._prefetch and len(groups) > 1:
+            self._create_pool()
+        prefetch = _fixed_share(self._prefetch, len(groups)) if self._pool is None else 0
         for number in range(len(self._proxies), len(groups)):
-            proxy = self._create_proxy(number, groups[number], len(groups))
+            proxy = self._create_proxy(number, groups[number], prefetch)
             self._proxies.append(proxy)
+            if self._pool is not None:
+                proxy.join(self._pool)
             proxy.timed_out = self._timed_out
             proxy.admits = partial(self._admit_suspect, number)
             proxy.is_served = self._is_served
@@ -282,8 +320,13 @@ class Attachment:
                 proxy.throttle(self._proxies[0].throttled)
                 proxy.pause(self._is_paused(number))
                 proxy.on_detached(Unavailable("not yet attached to the new partition"))  # triggers the attach
-                if self._prefetch:
-                    proxy.set_prefetch(max(1, self._prefetch // len(groups)))
+
+    def _create_pool(self) -> None:
+        self._pool = self._attachments.new_pool(self._prefetch)
+        for proxy in self._proxies:
+            proxy.join(self._pool)
+        if self._attached:
+            self._pool.start()
 
     def pause(self) -> None:
         """Stop deliveries to this consumer until `resume` is called."""
@@ -331,7 +374,7 @@ class Attachment:
         """
         # Two kinds of consumer get the message without isolation: one whose records must not be released (see
         # `_has_uncounted_claims`), and one with prefetch 0, which receives only what it has claimed.
-        if self._has_uncounted_claims or not self._proxies[partition].prefetch:
+        if self._has_uncounted_claims or not self._prefetch:
             return True
         proxy = self._proxies[partition]
         offset = leased.run.first_offset
@@ -368,7 +411,7 @@ class Attachment:
         A `Loss` has two parts:
 
         - The *blame* says which deliveries count toward `max_deliveries`: ALL, NONE, or SOLE, which counts a
-          record only if the consumer held no other. KEEP instead leaves the seen records leased.
+          record only if the connection held no other. KEEP instead leaves the seen records leased.
         - The position, (lease id, offset), is the last delivery that may have reached the application. Later
           deliveries are undone.
         """
@@ -391,6 +434,7 @@ class Attachment:
         seen: Mapping[int, Delivered] | None = None,
         excused: bool = False,
         keep: bool = False,
+        held_by_others: int = 0,
     ) -> Promise[None]:
         """End the consumer and requeue its unacknowledged messages.
 
@@ -398,14 +442,19 @@ class Attachment:
         each partition; later ones are requeued without raising their delivery count. `excused` means that the
         broker ended the consumer, so nothing counts toward `max_deliveries`. With `keep`, which needs `seen` and
         `ConsumerOptions.hold`, the seen records stay leased until they are settled or this is called again.
+        `held_by_others` is the `held` of the consumers that end together with this one, in a lost connection.
         """
         on_detached = self.on_detached if not self._closed else None  # only the first call runs it
         self._closed = True
         self._attachments.remove(self)
-        ends = [
-            proxy.close(cancelled=cancelled, loss=self._loss(number, seen, excused, keep))
-            for number, proxy in enumerate(self._proxies)
-        ]
+        if self._pool is not None:
+            self._pool.stop()
+        held = held_by_others + self.held
+        ends = []
+        for number, proxy in enumerate(self._proxies):
+            loss = self._loss(number, seen, excused, keep)
+            held_elsewhere = held - proxy.held if loss.blame == Blame.SOLE else None
+            ends.append(proxy.close(cancelled=cancelled, loss=loss, held_elsewhere=held_elsewhere))
         if on_detached is None:
             return all_of(ends)
         # `on_detached` may delete the subscription. It runs last, because requeuing can produce dead letters.
@@ -415,9 +464,17 @@ class Attachment:
 class Attachments:
     """Registry of the queue and shared-subscription consumers connected to this node."""
 
-    def __init__(self, catalogue: Catalogue) -> None:
+    def __init__(self, catalogue: Catalogue, scheduler: ActorScheduler, node_id: int) -> None:
         self.catalogue = catalogue
+        self._scheduler = scheduler
         self._all: dict[Attachment, None] = {}
+        self._next_partition = node_id
+
+    def new_pool(self, prefetch: int) -> CreditPool:
+        """Create a pool whose credit starts where the last one's ended, so that idle consumers spread out."""
+        pool = CreditPool(self._scheduler, prefetch, self._next_partition)
+        self._next_partition += prefetch
+        return pool
 
     def add(self, attachment: Attachment) -> None:
         self._all[attachment] = None
@@ -426,7 +483,7 @@ class Attachments:
         self._all.pop(attachment, None)
 
     def reconcile(self) -> None:
-        """Extend attachments to new partitions, and close those whose queue or subscription was deleted."""
+        """Adapt attachments to new partitions and feature levels, and close those whose source was deleted."""
         for attachment in list(self._all):
             topic = self.catalogue.topic_by_id(attachment.topic_id)
             subscription_id = attachment.subscription_id

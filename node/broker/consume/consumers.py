@@ -29,7 +29,7 @@ class ConsumerOptions(Struct, frozen=True):
     """Options that a gateway passes when it attaches a consumer."""
 
     prefetch: int
-    """Maximum unacknowledged records, divided among the partitions. With 0, only `claim` delivers records."""
+    """Maximum unacknowledged records, in all partitions together. With 0, only `claim` delivers records."""
     lease_ms: int
     """Lease duration, or 0 for the queue's default."""
     client: str
@@ -81,14 +81,14 @@ class ConsumerService(BrokerService):
         # A consumer's rank is the time at which it attached. It is UNRANKED until the partition's leader sets it.
         dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
-        def create_proxy(partition: int, group: int, partition_count: int) -> ConsumerProxy:
+        def create_proxy(partition: int, group: int, share: int) -> ConsumerProxy:
             # `attachment` is assigned below, before it first calls this function.
             return ConsumerProxy(
                 self.router,
                 group,
                 self._new_consumer_id(),
                 subscription,
-                max(1, prefetch // partition_count) if prefetch else 0,
+                share,
                 lease_ms,
                 receiver,
                 partition,
@@ -97,7 +97,7 @@ class ConsumerService(BrokerService):
             )
 
         attachment = Attachment(
-            self._rpc, self._attachments, topic.topic_id, subscription, create_proxy, receiver.on_closed
+            self._rpc, self._attachments, topic.topic_id, subscription, prefetch, create_proxy, receiver.on_closed
         )
         if shared is not None:
             consumer_id = self._new_consumer_id()

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
+from cluster.model.features import LEVEL_11
 from node.delivery.lease_owners import connection_of, is_connection, is_share_owner
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
 from node.dispatch.command_chunks import FIRST_STEP_RUNS
@@ -83,14 +84,14 @@ class LeaseExpiry:
         )
         return self._with_loss(lease_expiry.due(), EXCUSED if detached else CRASHED)
 
-    def release_commands(self, consumers: list[str], loss: Loss) -> list[list[Any]]:
+    def release_commands(self, consumers: list[str], loss: Loss, held_elsewhere: int | None) -> list[list[Any]]:
         """Build the commands that requeue the records leased to `consumers`. Call this before detaching them."""
         if not (self._proposals or self._dispatcher.soft):  # otherwise any of them may have an unapplied lease
             known = {*self._dispatcher.ids(), *self._state.usage.consumers}
             for shared in self._state.shared.values():
                 known.update(filter(shared.leased_by, consumers))
             consumers = [consumer for consumer in consumers if consumer in known]
-        return [self._with_loss(lease_expiry.consumer_gone(each), loss) for each in consumers]
+        return [self._with_loss(lease_expiry.consumer_gone(each), loss, held_elsewhere) for each in consumers]
 
     def release_dead_nodes(self) -> None:
         """Requeue the records of consumers that were connected to a node that restarted or died.
@@ -127,13 +128,20 @@ class LeaseExpiry:
         if self._needs_retry:
             self.release_dead_nodes()
 
-    def _with_loss(self, command: list[Any], loss: Loss) -> list[Any]:
+    def _with_loss(self, command: list[Any], loss: Loss, held_elsewhere: int | None = None) -> list[Any]:
         """Append `loss`, saying whether requeuing counts towards the delivery limit."""
-        if loss.blame == Blame.SOLE and self._partition_count() > 1:
-            loss = loss._replace(blame=Blame.SOLE_SUSPECT)
+        if loss.blame == Blame.SOLE:
+            loss = loss._replace(blame=self._blame_for_crash(held_elsewhere))
         if loss.blame == Blame.KEEP:
             loss = loss._replace(blame=Blame.CANCELLED)
         return [*command, list(loss)]
+
+    def _blame_for_crash(self, held_elsewhere: int | None) -> Blame:
+        if held_elsewhere is None:
+            return Blame.SOLE if self._partition_count() == 1 else Blame.SOLE_SUSPECT
+        if held_elsewhere == 0:
+            return Blame.SOLE
+        return Blame.SEVERAL if self._context.features() >= LEVEL_11 else Blame.SOLE_SUSPECT
 
     def _on_due_result(self, _: Any) -> None:
         self._due_in_flight = False

@@ -56,7 +56,7 @@ class Queue(Destination, Browsable, Receivable):
         """Create a consumer: `async for message in queue.consume(): ...; await message.ack()`.
 
         - `prefetch`: the limit on unacknowledged messages. Higher is faster; lower is fairer between consumers. It
-          is divided among the partitions, with at least one each. With 0, only `Consumer.claim` yields messages.
+          applies to all partitions together. With 0, only `Consumer.claim` yields messages.
         - `prefetch_bytes`: the broker pauses delivery while this many bytes are buffered in the client.
         - `lease_s`: the visibility timeout in seconds. Defaults to the queue's `lease_ms`.
         - `auto_extend`: renew leases while the consumer is open and the event loop runs.

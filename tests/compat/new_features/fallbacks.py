@@ -7,6 +7,7 @@ test repeats the function until both versions have led it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from tests.compat.new_features.routes import Routes
 from tests.compat.processes import TIMEOUT_S
@@ -67,3 +68,16 @@ def postpone(via: Routes, name: str) -> None:
             message = next(consumer)
             message.ack()
         assert message.deliveries == 1
+
+
+def crash_with_two_messages(via: Routes, name: str) -> None:
+    with via.sdk() as client:
+        queue = client.queue(name, partitions=2, max_deliveries=1)
+        for partition in range(2):
+            queue.publish(b"held", partition=partition)
+        with suppress(KeyError), queue.consume(prefetch=2) as consumer:
+            raise KeyError([next(consumer), next(consumer)])
+        with queue.consume(prefetch=2) as consumer:
+            for _ in range(2):
+                next(consumer).ack()
+        assert queue.backlog().records == 0

@@ -54,6 +54,10 @@ FALLBACKS: dict[Fallback, list[str]] = {
         "rpc CheckWritableRpc",
         "rpc RunRpc",
     ],
+    fallbacks.crash_with_two_messages: [
+        f"partition {command} budget_or_loss blame =6"
+        for command in ("consumer_gone_step", "due_step", "node_restarted_step")
+    ],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
     fallbacks.postpone: ["partition release delay_ms"],
 }

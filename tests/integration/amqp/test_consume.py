@@ -351,3 +351,17 @@ def test_channel_takes_more_than_a_thousand_consumers(channel):
     fill(channel, 0)
     inboxes = [Inbox(channel) for _ in range(1_001)]
     assert channel.queue_declare("q", passive=True).method.consumer_count == len(inboxes)
+
+
+def test_a_prefetch_applies_to_all_partitions_together(broker, channel):
+    with broker.native() as client:
+        queue = client.queue("q", partitions=4)
+        for number in range(10):
+            queue.publish(b"%d" % number, partition=2)
+    channel.basic_qos(prefetch_count=3)
+    inbox = Inbox(channel)
+    assert inbox.wait(3) == [0, 1, 2]
+    assert ready(channel) == 7
+    channel.basic_ack(3, multiple=True)
+    assert inbox.wait(6) == [0, 1, 2, 3, 4, 5]
+    assert ready(channel) == 4

@@ -125,7 +125,8 @@ ALL = "all"
 """Selects a layer per seed, from all except zones and planned."""
 TIERING = "tiering"
 FAIRNESS = "fairness"
-SINGLE_WORKLOADS = (TIERING, FAIRNESS)
+CREDIT = "credit"
+SINGLE_WORKLOADS = (TIERING, FAIRNESS, CREDIT)
 """Each stands for the gateways layer with only that workload."""
 LONG_MS: Mapping[str, tuple[int, int]] = {
     "lossy": (300, 2_500),
@@ -332,6 +333,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload="mirrors")
     if layer == "gateways" and seed % 53 == 52:
         return replace(shape, workload="placement")
+    if layer == "gateways" and seed % 59 == 58:
+        return replace(shape, workload=CREDIT)
     if layer == "gateways" and seed > 100 and seed % 10 == 1:
         return replace(shape, workload="wide fanout" if seed % 20 == 1 else "temporary queues")
     if layer == "gateways":

@@ -192,6 +192,7 @@ STATES = {
         "node drained",
         "node restarted",
     ),
+    "credit": ("undelivered lease requeued", "crash with several messages", "partition added to a consumer"),
     "fairness": ("backlog overtaken", "retry delayed", "tenant's message dead-lettered"),
     "tiering": (
         "archived record read",

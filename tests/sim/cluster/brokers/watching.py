@@ -11,6 +11,7 @@ from zlib import crc32
 
 import trio
 
+import node.broker.consume.consumers
 import node.delivery.overflow
 import node.delivery.purge
 import node.dispatch.dispatcher
@@ -52,6 +53,7 @@ from tests.history.ledger import Book
 from tests.history.transaction_ledger import TransactionLedger
 from tests.partition_commands import Command
 from tests.sim.cluster.brokers.dispatch_checker import Attached
+from tests.sim.cluster.brokers.prefetch_checker import WatchedAttachment
 from tests.sim.cluster.checkers import Broken, GroupChecker
 from tests.sim.cluster.plan import Shape
 from tests.sim.cluster.settings import settings_of
@@ -433,6 +435,7 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
     stand_ins = {
         (node.node, "GroupRegistry"): WatchedGroupRegistry,
         (node.partition.actor, "Dispatcher"): WatchedDispatcher,
+        (node.broker.consume.consumers, "Attachment"): partial(WatchedAttachment, lambda: LIFE.get().world),
         (node.dispatch.dispatcher, "LeaseSelector"): WatchedLeaseSelector,
         (node.raft_groups.registry, "SnapshotTransfers"): partial(
             SnapshotTransfers, settings=settings_of(shape).transfers

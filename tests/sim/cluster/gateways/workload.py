@@ -46,6 +46,9 @@ class Client:
     def group_of(self, name: str) -> int:
         return self._catalogue.topic(name).groups[0]
 
+    def partitions_of(self, name: str) -> int:
+        return len(self._catalogue.topic(name).groups)
+
     def leads(self, name: str) -> bool:
         """Return whether this node considers itself the leader of a topic or queue."""
         return self.life.leads_group(self.group_of(name))

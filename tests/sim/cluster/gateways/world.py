@@ -8,8 +8,10 @@ from unittest.mock import patch
 
 import trio
 
+import node.broker.consume.consumers
 import node.dispatch.dispatcher
 import node.partition.actor
+from node.broker.consume.attachment import Attachment
 from node.broker.facade import Broker
 from node.dispatch.dispatcher import Dispatcher
 from node.dispatch.lease_selector import LeaseSelector
@@ -22,6 +24,7 @@ from tests.sim.cluster.brokers.watching import LIFE, ReplicaChecker, check_time
 from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.gateways.archives import Archives
 from tests.sim.cluster.gateways.consuming import LengthLimits, Visibility
+from tests.sim.cluster.gateways.credit import Credit
 from tests.sim.cluster.gateways.dead_letter_targets import DeadLetterTargets
 from tests.sim.cluster.gateways.fair_queues import FairQueues
 from tests.sim.cluster.gateways.final_answers import FinalAnswers
@@ -74,6 +77,7 @@ WORKLOADS = {
     "mirrors": Mirrors,
     "scheduled moves": ScheduledMoves,
     "placement": Placement,
+    "credit": Credit,
 }
 
 
@@ -174,6 +178,7 @@ def unwatched_dispatch() -> Iterator[None]:
         patch("node.records.archive_cache.CACHE_BYTES", 150_000),
         patch("node.records.archive_cache.LATENCY_MS_PER_DOWNLOAD", 0.2),
         patch.object(node.partition.actor, "Dispatcher", Dispatcher),
+        patch.object(node.broker.consume.consumers, "Attachment", Attachment),
         patch.object(node.dispatch.dispatcher, "LeaseSelector", LeaseSelector),
     ):
         yield

@@ -170,6 +170,7 @@ class ScriptedAttachment:
         self.paused = 0
         self.resumed = 0
         self.detached = 0
+        self.held = 0
 
     def settle(self, *arguments: Any) -> Promise[Any]:
         return self._broker.ask("settle", *arguments)

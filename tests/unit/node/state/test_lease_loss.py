@@ -33,6 +33,7 @@ def test_the_last_of_several_lost_leases_was_not_alone() -> None:
         (CRASHED, 0, [1]),
         (Loss(Blame.SOLE_SUSPECT), 0, [0, 1]),
         (CRASHED, 1, [0] * SUSPICION_MAX + [2]),
+        (Loss(Blame.SEVERAL), 0, [0] * SUSPICION_MAX + [1]),
         (EXCUSED, 0, [0] * 10),
     ],
 )
