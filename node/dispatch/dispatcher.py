@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from node.delivery.inflight_window import InflightWindow
 from node.delivery.lease_owners import is_connection, is_node_owner
-from node.delivery.record_state import HELD, READY
+from node.delivery.record_state import HELD, LEASED, READY
 from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, LeasedRun, Reservation
@@ -415,9 +415,13 @@ class Dispatcher:
         The next lease then commits together with the ACK. Leases that have ended free nothing.
         """
         shared = self._pools[consumer.subscription].shared
-        acked_records = sum(
-            [min(last - first + 1, shared.held_records(lease_id)) for lease_id, first, last in items]
-        )
+        window = shared.window
+        acked_records = 0
+        for lease_id, first, last in items:
+            # An ack that is sent again after a failover may name records that its lease no longer holds.
+            state = window.states.get(first)
+            if state is not None and state.kind == LEASED and state.lease_id == lease_id:
+                acked_records += min(last - first + 1, window.leases.by_id[lease_id].records)
         not_yet_acking = shared.leased_by(consumer.consumer_id) - consumer.acking
         records = max(0, min(acked_records, not_yet_acking))
         consumer.acking += records

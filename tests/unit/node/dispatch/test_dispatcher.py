@@ -244,3 +244,13 @@ async def test_resume_delivers_deferred_records_without_a_new_lease(nursery: tri
     queue.consumers.resume()
     await trio.testing.wait_all_tasks_blocked()
     assert queue.got["1.1.1"] == [0, 1, 2, 3, 4, 5]
+
+
+async def test_a_repeated_ack_frees_no_credit(nursery: trio.Nursery) -> None:
+    queue = Queue(nursery)
+    consumer = queue.consumer("1.1.1", prefetch=2)
+    items = [(queue.lease(*queue.choose()), 0, 0)]
+    queue.command([Command.ACK, QUEUE_SUBSCRIPTION, items])
+    queue.lease(*queue.choose())
+    queue.consumers.anticipate_ack(consumer, items, lambda result: None)
+    assert queue.choose() == []
