@@ -12,7 +12,6 @@ from inspect import isasyncgen, isawaitable, isgenerator
 from traceback import format_exception
 from typing import Any
 
-import django
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
@@ -26,7 +25,6 @@ from plait.worker.app import Worker
 from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject
 from plait.worker.django_connections import with_own_connections
 from plait.worker.executors import awaited
-from plait.worker.registry import Registry
 from plait.worker.service import STOP_POLL_S
 
 
@@ -45,7 +43,6 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
         raise ImproperlyConfigured(f"Queue {min(unknown)!r} is not among the QUEUES of TASKS[{backend!r}].")
     autodiscover_modules("tasks")
     app = Worker()
-    app._registry.rebuild = partial(_rebuild, backend, sorted(names), options)
     if (namespace := found.options.get("NAMESPACE")) is not None:
 
         @app.on_startup
@@ -59,12 +56,6 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
     for name in sorted(names):
         app.queue(name, **found.arguments(*HANDLER_OPTIONS) | options)(_handler(found, name))
     return app
-
-
-def _rebuild(backend: str, queues: list[str], options: dict[str, Any]) -> Registry:
-    """Runs in a process of the pool, which has this process's DJANGO_SETTINGS_MODULE."""
-    django.setup()
-    return create_worker(backend, queues, **options)._registry
 
 
 def _handler(backend: PlaitBackend, queue: str) -> Any:

@@ -43,11 +43,12 @@ class TimerSource(QueueSource):
 
     async def declare(self, client: Client) -> Declared:
         declared = await super().declare(client)
-        queue = await client.queue(self.name, partitions=1)
-        (partition,) = (await queue.describe()).details["partitions_detail"]
-        if not partition["backlog_records"]:
+        queue = await client.queue(self.name, create=False)
+        partitions = (await queue.describe()).details["partitions_detail"]
+        if not any(each["backlog_records"] for each in partitions):
             # Workers that start together see the same end offset, so only one message is delivered.
-            await queue.publish(TimerState(None), group=GROUP, dedup_id=f"start-{partition['end']}")
+            end = sum(each["end"] for each in partitions)
+            await queue.publish(TimerState(None), group=GROUP, dedup_id=f"start-{end}")
         return declared
 
 
@@ -62,7 +63,7 @@ class Timer:
 
     async def enqueue_ticks(self, state: TimerState, message: Leased, client: Client) -> None:
         timers, jobs = await client.queue(self.source.name), await client.queue(self._job.name)
-        page = await timers.peek(from_offset=message.offset)
+        page = await timers.peek(partition=message.partition, from_offset=message.offset)
         if any(each.offset > message.offset and each.state == "waiting" for each in page):
             return  # a second timer, as after a redrive, would double every tick
         leased_ms = next((each.leased_ms for each in page if each.offset == message.offset), None)
@@ -70,7 +71,9 @@ class Timer:
             await message.nack()  # the lease has ended
             return
         now = _time(leased_ms)
-        start = state.enqueued_until or _time((await timers.trace(0, message.offset)).published_ms or leased_ms)
+        start = state.enqueued_until
+        if start is None:
+            start = _time((await timers.trace(message.partition, message.offset)).published_ms or leased_ms)
         ticks = await self._due(jobs, start, now)
         if len(ticks) == TICKS_PER_TRANSACTION:
             until = ticks[-1]
@@ -81,7 +84,7 @@ class Timer:
         wake = min(next(self._schedule.after(until), next_minute), next_minute)
         async with client.transaction(timers.name, timeout_s=TRANSACTION_S) as transaction:
             for tick in ticks:
-                value = json.dumps(tick.astimezone(self._schedule.timezone).isoformat())
+                value = json.dumps(self._schedule.local(tick).isoformat())
                 await transaction.publish(jobs, value, content_type=JSON, group=GROUP)
             await transaction.publish(timers, TimerState(until), group=GROUP, deliver_at=wake)
             await transaction.ack(message)

@@ -44,9 +44,39 @@ from shop.tasks import echo
 echo.enqueue("master")
 urls.urlpatterns.append(path("", lambda request: HttpResponse(echo.enqueue("child").id)))
 """,
+    "jobs.py": """
+import django
+django.setup()
+from asgiref.sync import sync_to_async
+from django.db import connection
+from plait.django.worker import create_worker
+from shop.tasks import report
+
+app = create_worker(timeout_s=1, max_attempts=1)
+opened = []
+
+def query(kind):
+    report("CONNECTION", kind, connection.connection is None, all(map(is_closed, opened)))
+    connection.cursor().execute("select 1")
+    if kind == "async":
+        opened.append(connection.connection)
+
+def is_closed(database):
+    try:
+        return not database.cursor()
+    except Exception as error:
+        return "closed" in str(error)
+
+app.cron("* * * * * *", name="tick")(lambda: query("cron"))
+app.queue("plain")(lambda value: query("sync"))
+
+@app.queue("async")
+async def on_loop(value):
+    await sync_to_async(query)("async")
+""",
     "shop/__init__.py": "",
     "shop/tasks.py": """
-import asyncio, json, os
+import asyncio, functools, json, os
 from asgiref.sync import sync_to_async
 from django.db import connection
 from django.dispatch import receiver
@@ -86,6 +116,29 @@ def flaky(context):
 @task
 def fail(reject):
     raise plait.Reject("no") if reject else ValueError("always")
+
+def audited(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+@task
+@audited
+async def decorated():
+    return "ran"
+
+@task
+def generator():
+    yield
+
+@task
+def spin():
+    sum(range(10**15))
+
+@task(takes_context=True)
+def postponed(context):
+    if not os.path.exists("postponed"):
+        open("postponed", "w").close()
+        raise plait.Postpone(0)
+    return context.attempt
 
 @task
 def not_json():
@@ -179,6 +232,50 @@ flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_
     assert [each.json()["task"] for each in client.queue("mail").peek()] == ["shop.tasks.stuck"]
     assert not (project.folder / "imported").exists()
     assert [each.until_ms for each in queue.peek()] == [4_102_444_800_000]
+
+
+def test_task_is_acknowledged_only_if_it_has_run(project, client):
+    project.run("decorated.enqueue(), generator.enqueue(), postponed.enqueue()")
+    project.start("-m", "django", "plait_worker")
+    until(lambda: len(project.events("SUCCESSFUL")) == 2 and client.queue("default.dead").backlog().records)
+    assert sorted(project.events("SUCCESSFUL")) == [["decorated", "ran"], ["postponed", 1]]
+    assert "returned a generator" in next(iter(client.queue("default.dead").peek())).dead_letter_error
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("flags", [(), ("--processes=1",)])
+def test_connections_are_renewed_around_every_kind_of_job(project, client, flags):
+    """procrastinate-org/procrastinate#1134 and #1335 reused a dead connection, and #1551 leaked them."""
+    for name in "plain", "async":
+        client.queue(name).publish_many(["a", "b"])
+    project.start("-m", "plait", "worker", "jobs:app", *flags)
+    until(lambda: [kind for kind, *_ in project.events("CONNECTION")].count("cron") >= 2)
+    found = project.events("CONNECTION")
+    assert {kind for kind, *_ in found} == {"cron", "sync", "async"}
+    assert all(is_new for _, is_new, _ in found)
+    assert [are_closed for kind, _, are_closed in found if kind == "async"] == [True, True]
+
+
+@pytest.mark.verify
+def test_time_limit_cancels_an_async_task_and_kills_a_sync_one(project, client):
+    project.run("stuck.enqueue()")
+    threads = project.start("-m", "plait", "worker", "jobs:app")
+    until(lambda: client.queue("mail.dead").backlog().records)
+    assert project.events("FAILED") == [["stuck", None, "asyncio.exceptions.CancelledError"]]
+    threads.terminate()
+    assert threads.wait(HANG_S) == 0
+    project.run("spin.enqueue(), echo.enqueue('next')")
+    project.start("-m", "plait", "worker", "jobs:app", "--processes=1")
+    until(lambda: project.events("SUCCESSFUL") and client.queue("default.dead").backlog().records)
+    assert "TimeLimitExceeded" in next(iter(client.queue("default.dead").peek())).dead_letter_error
+
+
+@pytest.mark.verify
+def test_command_runs_tasks_in_a_pool(project):
+    project.run("echo.enqueue(1), double.enqueue(number=2)")
+    project.start("-m", "django", "plait_worker", "--processes=2", "--max-process-memory=1GiB")
+    until(lambda: len(project.events("SUCCESSFUL")) == 2)
+    assert sorted(project.events("SUCCESSFUL")) == [["double", 4], ["echo", 1]]
 
 
 def test_enqueue_follows_the_configuration_and_refuses_mistakes(project, client, plait_broker):

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from argparse import ArgumentParser
+from functools import partial
 from typing import Any
 
+import django
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 
@@ -14,6 +16,7 @@ from plait.django.framework import task_backends
 from plait.django.worker import create_worker
 from plait.wire.errors import PlaitError
 from plait.worker.app import DRAIN_TIMEOUT_S
+from plait.worker.registry import Registry
 from plait.worker.reload import is_reloaded, restart_on_change
 
 
@@ -49,7 +52,9 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no annotations
             if flags["reload"] and not is_reloaded():
                 restart_on_change()
                 return
-            app = create_worker(backend, queues, **{} if concurrency is None else {"concurrency": concurrency})
+            options = {} if concurrency is None else {"concurrency": concurrency}
+            app = create_worker(backend, queues, **options)
+            app._registry.rebuild = partial(_rebuild, backend, queues, options)
             found = task_backends[backend]
             assert isinstance(found, PlaitBackend), "checked by create_worker"
             app.run(
@@ -62,3 +67,9 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no annotations
             )
         except (ImproperlyConfigured, PlaitError) as error:
             raise CommandError(error) from error
+
+
+def _rebuild(backend: str, queues: list[str], options: dict[str, int]) -> Registry:
+    """Runs in a process of the pool, which has this process's DJANGO_SETTINGS_MODULE."""
+    django.setup()
+    return create_worker(backend, queues, **options)._registry
