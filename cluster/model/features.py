@@ -29,7 +29,7 @@ Levels 5 to 10 are those of the releases (docs/operations/upgrades.md). A level 
     - Asking a topic's leader for a lag (CountUnreadRpc), and the coordinators for unread records (FindUnreadRpc).
     - Consumers: shares of a credit pool (ChangeShares), and `Blame.SEVERAL` for a connection that held several.
     - Redis: a run of commands as one log entry, which is the partition command 380 or a stamp with a program.
-    - Leases: a release with a delay.
+    - Leases: a release with a delay. Keeping them across connections: Blame.MOVING and the partition command 390.
 """
 FLOOR = 10
 """The level of the last release. Below it, a node runs only the catalogue, and serves no client."""

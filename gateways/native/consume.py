@@ -1,6 +1,7 @@
 """The consumers of one connection, identified by tag: CONSUME, DELIVER, SETTLE, FLOW, CLAIM and CANCEL.
 
-All consumers pause while the write buffer is full. However a consumer ends, its leases are requeued.
+All consumers pause while the write buffer is full. A consumer's leases are requeued when it ends, unless they are
+*kept* for the client's next connection: by KEEP_LEASES, or by a shutdown if the consumer has the option `keep`.
 
 An `Attachment` is the broker's handle for a consumer. Records arrive in *runs*, each a range of consecutive
 offsets under one lease.
@@ -9,6 +10,7 @@ offsets under one lease.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from gateways.native.context import SessionContext
@@ -16,29 +18,53 @@ from gateways.native.limits import FRAME_BYTES_MARGIN
 from node.broker import Attachment, ConsumerOptions, Settled
 from plait.wire import Buffer
 from plait.wire.batch import RecordRun, positions
-from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, Unavailable
+from plait.wire.errors import (
+    FEATURE_LEVEL,
+    BadRequest,
+    LimitReached,
+    NotFound,
+    PlaitError,
+    Unavailable,
+)
 from plait.wire.native import responses
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import PRIORITY_MAX
 from plait.wire.native.fields import boolean, integer
+from plait.wire.native.pinning import unpinned
 from plait.wire.native.requests import core
 from plait.wire.native.requests.queue_admin import Claim
 from plait.wire.native.requests.transactions import TakeInTransaction
 from plait.wire.native.responses import DELIVER_RUNS_MAX, Delivered, Leased
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, all_of
 
 DELIVER_BYTES = 1024 * 1024
 """Target payload size of a DELIVER frame. Consecutive records from one large batch may exceed it."""
 
 
-CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive": boolean, "probe": boolean}
+CONSUME_OPTIONS = {
+    "priority": integer(-PRIORITY_MAX, PRIORITY_MAX),
+    "exclusive": boolean,
+    "probe": boolean,
+    "keep": boolean,
+    "throttled": boolean,
+}
 """Validators for the options of CONSUME."""
 
 
 class _Consumer:
     """One consumer on a connection. `attachment` is None until the broker has accepted it."""
 
-    __slots__ = ("_consumers", "attachment", "closed", "promise", "source", "supports_probes", "tag")
+    __slots__ = (
+        "_consumers",
+        "attachment",
+        "closed",
+        "keeps_leases",
+        "promise",
+        "source",
+        "starts_throttled",
+        "supports_probes",
+        "tag",
+    )
 
     def __init__(self, consumers: SessionConsumers, tag: int, source: tuple[str, str]) -> None:
         self._consumers = consumers
@@ -51,6 +77,9 @@ class _Consumer:
         self.closed = False
         self.supports_probes = False
         """Whether the client answers a *probe*, an empty DELIVER, once it is ready for more records."""
+        self.keeps_leases = False
+        """Whether the client will adopt the leases on its next connection, if this node stops."""
+        self.starts_throttled = False
 
     @property
     def held(self) -> int:
@@ -66,6 +95,8 @@ class _Consumer:
         else:
             self.attachment = attachment
             attachment.on_timeout = lambda: self._consumers.stall(self, attachment)
+            if self.starts_throttled:
+                attachment.throttle(True)
             if self._consumers.paused:
                 attachment.pause()
 
@@ -124,15 +155,22 @@ class SessionConsumers:
         if request.prefetch > limits.prefetch_records_max:
             raise BadRequest(f"CONSUME: prefetch must be at most {limits.prefetch_records_max}; nothing was done")
         session = self._session
-        consumer = _Consumer(self, request.tag, (request.name, request.subscription))
+        consumer = _Consumer(self, request.tag, (unpinned(request.name), request.subscription))
         options = dict(_options(request.options))
         consumer.supports_probes = options.pop("probe", False)
+        consumer.keeps_leases = options.pop("keep", False)
+        consumer.starts_throttled = options.pop("throttled", False)
         wanted = ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options)
         promise = session.broker.consumers.attach(request.name, request.subscription, wanted, consumer)
         self._by_tag[request.tag] = consumer
         consumer.promise = promise
         promise.then(consumer.attached)
-        session.reply_empty(request.correlation, promise)
+
+        def accepted(attachment: Attachment) -> list[Buffer]:
+            fields = (attachment.topic_id, attachment.may_keep_leases) if consumer.keeps_leases else ()
+            return responses.ok(request.correlation, *fields)
+
+        session.reply_with(request.correlation, promise, accepted)
 
     def settle(self, request: core.Settle) -> None:
         """Acknowledge, requeue or reject delivered records, or extend their leases. Raises NotFound."""
@@ -151,7 +189,7 @@ class SessionConsumers:
 
     def on_acked_in_transaction(self, request: TakeInTransaction) -> None:
         """Tell the consumer whose records these are. The request has no tag, so its source must identify it."""
-        source = request.name, request.subscription
+        source = unpinned(request.name), request.subscription
         consumers = [consumer for consumer in self._by_tag.values() if consumer.source == source]
         if len(consumers) == 1 and consumers[0].attachment is not None:
             consumers[0].attachment.on_acked_in_transaction(request.partition, request.ranges)
@@ -203,6 +241,60 @@ class SessionConsumers:
             self._session.write_buffer.append(responses.ok(request.correlation))
         else:
             self._session.reply_empty(request.correlation, promise)
+
+    def keep_leases(self, request: core.KeepLeases) -> None:
+        """End a consumer, and reply once its leases no longer depend on this node. Raises PlaitError."""
+        consumer = self._find(request.tag)
+        attachment = consumer.attachment
+        if attachment is None:
+            raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was done")
+        if not attachment.may_keep_leases:
+            raise Unavailable(
+                "keeping leases needs feature level 11; nothing was done: upgrade all nodes", reason=FEATURE_LEVEL
+            )
+        consumer.closed = True
+        self.forget(consumer)
+        seen = {partition: (lease_id, offset) for partition, lease_id, offset in request.seen}
+        self._session.reply_empty(request.correlation, attachment.keep_leases(seen))
+
+    def adopt_leases(self, request: core.AdoptLeases) -> None:
+        """Raises NotFound."""
+        attachment = self._find(request.tag).attachment
+        if attachment is None:
+            raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was adopted")
+
+        def adopted(value: Settled) -> list[Buffer]:
+            return responses.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
+
+        promise = attachment.adopt(request.partition, request.ranges)
+        self._session.reply_with(request.correlation, promise, adopted)
+
+    @property
+    def has_leases_to_keep(self) -> bool:
+        return bool(self._keeping())
+
+    def keep_all_leases(self) -> Promise[None]:
+        """End the consumers with the option `keep`, and tell the client of each whose leases were kept."""
+
+        def notify(tag: int, kept: Promise[None]) -> None:
+            if kept.error is None:
+                self._session.write_buffer.append(responses.ok(0, responses.LEASES_KEPT, tag))
+
+        promises = []
+        for consumer, attachment in self._keeping():
+            consumer.closed = True
+            self.forget(consumer)
+            promise = attachment.keep_leases(seen=None)
+            promise.then(partial(notify, consumer.tag))
+            promises.append(promise)
+        return all_of(promises)
+
+    def _keeping(self) -> list[tuple[_Consumer, Attachment]]:
+        return [
+            (consumer, consumer.attachment)
+            for consumer in self._by_tag.values()
+            if consumer.keeps_leases and consumer.attachment is not None and consumer.attachment.may_keep_leases
+        ]
 
     def deliver(self, tag: int, partition: int, runs: Sequence[Leased]) -> None:
         """Queue DELIVER frames without copying the records. Never raises."""

@@ -17,6 +17,8 @@ from replication.runtime.environment import Environment
 
 LEAVE_S = 2.0
 """How long a stopping node waits for consumers to move."""
+ANNOUNCE_S = 1.0
+"""How long a stopping node waits for KEEP_LEASES. After that, it also keeps the leases of prefetched messages."""
 LEAVE_POLL_MS = 20
 
 
@@ -59,6 +61,19 @@ class NativeGateway(Listener):
             for session in sessions:
                 while not session.closed:
                     await self.clock.sleep_ms(LEAVE_POLL_MS)
+
+    async def stop(self) -> None:
+        """Let consumers keep the leases of the messages that they work on, and then stop as any listener does."""
+        sessions = [session for session in self.established_sessions() if session.consumers.has_leases_to_keep]
+        for session in sessions:
+            session.announce_stop()
+        with trio.move_on_after(ANNOUNCE_S):
+            for session in sessions:
+                while session.consumers.has_leases_to_keep:
+                    await self.clock.sleep_ms(LEAVE_POLL_MS)
+        for session in self.established_sessions():
+            session.is_node_stopping = True
+        await super().stop()
 
     def encode_refusal(self, error: PlaitError) -> bytes:
         return b"".join(connection_error(error))

@@ -51,6 +51,7 @@ class Session:
         "_frames",
         "_handlers",
         "_has_exclusive_queues",
+        "_is_keeping_leases",
         "_last_number",
         "_pause",
         "_pending",
@@ -70,6 +71,7 @@ class Session:
         "has_requests",
         "heartbeat_timeout_s",
         "hello",
+        "is_node_stopping",
         "limits",
         "login",
         "long_polls",
@@ -145,6 +147,9 @@ class Session:
         self._last_number = 0
         self._finishing: PlaitError | None = None
         """Once `finish` is called, the error with which the connection will end."""
+        self.is_node_stopping = False
+        """Whether `finish` means a shutdown, which consumers with the option `keep` survive with their leases."""
+        self._is_keeping_leases = False
         self._has_exclusive_queues = False
         """Whether the connection may own exclusive queues."""
 
@@ -188,6 +193,9 @@ class Session:
     def suggest_other_host(self) -> None:
         self._suggest_move(responses.SLOW_HOST)
 
+    def announce_stop(self) -> None:
+        self.write_buffer.append(responses.ok(0, responses.STOPPING))
+
     def suggest_nearer_host(self) -> None:
         address = self.nearer_address()
         if address:
@@ -223,7 +231,16 @@ class Session:
         self._pause.clear()
         self.reading_paused = True
         self.consumers.pause()
-        if self._in_flight() == 0:
+        self._end_if_idle(error)
+
+    def _end_if_idle(self, error: PlaitError) -> None:
+        # Leases are kept last. A client that is told so knows that its unanswered requests were never read.
+        if self._in_flight() or self._is_keeping_leases:
+            return
+        if self.is_node_stopping:
+            self._is_keeping_leases = True
+            self.consumers.keep_all_leases().then(lambda _: self.end(error))
+        else:
             self.end(error)
 
     def end(self, error: PlaitError) -> None:
@@ -355,8 +372,7 @@ class Session:
     def on_replied(self) -> None:
         """Resume reading, or complete a graceful shutdown, if the response just sent allows it."""
         if self._finishing is not None:
-            if self._in_flight() == 0:
-                self.end(self._finishing)
+            self._end_if_idle(self._finishing)
         elif self.reading_paused:
             self._resume()
 

@@ -603,6 +603,22 @@ class InflightWindow:
             if state is not None and state.kind == READY:
                 self.make_ready(head, head)
 
+    def change_owner(self, lease_id: int, owner: str) -> int:
+        """Give a whole lease to `owner`, with its id and deadlines. Return the number of runs that it has."""
+        lease = self.leases.by_id[lease_id]
+        former = lease.consumer
+        records = lease.records
+        assert is_sqs_owner(former) == is_sqs_owner(owner), "the locks on message groups must stay the same"
+        runs = self.runs_of_lease(lease, limit=records)
+        for first, last, state in runs:
+            self.states.assign(first, last, state._replace(consumer=owner))
+        self.leases.settle(lease_id, records)
+        self.leases.add_late(lease_id, owner, lease.ranges, records)
+        if not self.leases.records(former):
+            self.lost_several.pop(former, None)
+            self.cancelled.pop(former, None)
+        return len(runs)
+
     def set_deadline(self, first: int, last: int, state: RecordState, until_ms: int) -> None:
         self._remove_deadline(first, last, state.until_ms)
         self.states.assign(first, last, with_deadline(state, until_ms))

@@ -2,6 +2,8 @@
 
 - A connection owner, `node.incarnation.number`, is an attached consumer. Its leases end with its connection.
 - An anonymous owner, `pull.<request id>`, is one receive request. Its leases end only at their deadline.
+- A kept owner, `pull.kept.<consumer id>`, is an anonymous owner. It has the leases of a consumer that is moving to
+  another connection, until the new consumer adopts them. Only a command of feature level 11 creates one.
 - An SQS owner, `sqs.<request id>`, is an anonymous owner with the rules in node/delivery/visibility.py.
 - A share owner, `share.<request id>`, is one fetch of a Kafka share consumer. Every
   timeout counts toward `max_deliveries`. Its leases also end if the leader fails, because its client does not
@@ -13,6 +15,7 @@
 from __future__ import annotations
 
 _ANONYMOUS = "pull."
+_KEPT = _ANONYMOUS + "kept."
 _NODE = "node."
 _SQS = "sqs."
 
@@ -35,6 +38,14 @@ def has_deadline(leased_ms: int, until_ms: int) -> bool:
 
 def anonymous_owner(request_id: str) -> str:
     return _ANONYMOUS + request_id
+
+
+def kept_owner(consumer_id: str) -> str:
+    return _KEPT + consumer_id
+
+
+def is_kept_owner(owner: str) -> bool:
+    return owner.startswith(_KEPT)
 
 
 def sqs_owner(request_id: str) -> str:

@@ -99,6 +99,8 @@ class Blame(IntEnum):
     """Like KEEP, and the queue's next single active consumer need not wait for the kept records."""
     SEVERAL = 6
     """The consumer crashed while its connection also held other records, so none of its own was held alone."""
+    MOVING = 7
+    """Like KEEP, but the seen records pass to a kept owner, so that their leases outlast the consumer's node."""
 
 
 class Loss(NamedTuple):

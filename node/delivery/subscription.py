@@ -56,7 +56,14 @@ from node.delivery.history import (
     History,
 )
 from node.delivery.inflight_window import InflightWindow
-from node.delivery.lease_owners import counts_every_timeout, is_share_owner, is_sqs_owner
+from node.delivery.lease_owners import (
+    counts_every_timeout,
+    is_connection,
+    is_kept_owner,
+    is_share_owner,
+    is_sqs_owner,
+    kept_owner,
+)
 from node.delivery.message_groups import GroupTurns
 from node.delivery.record_state import (
     COUNTED,
@@ -458,6 +465,8 @@ class SharedSubscription:
         spent = 0
         if loss.blame in (Blame.KEEP, Blame.CANCELLED):
             return self._requeue_unseen(log_time_ms, consumer, budget, loss)
+        if loss.blame == Blame.MOVING and is_connection(consumer):
+            return self._keep_seen(log_time_ms, consumer, budget, loss)
         for lease_id in window.leases.lease_ids(consumer, max(0, budget)):  # each lease costs at least 1
             lease = window.leases.by_id[lease_id]
             for low, high, state in window.runs_of_lease(lease, budget - spent):
@@ -482,6 +491,26 @@ class SharedSubscription:
         if loss.blame == Blame.CANCELLED and is_finished and self.leased_by(consumer):
             self.window.cancelled[consumer] = None  # the set of cancelled consumers that still hold records
         return spent
+
+    def _keep_seen(self, log_time_ms: int, consumer: str, budget: int, loss: Loss) -> int:
+        """Requeue what a moving consumer never saw, and give the rest to a kept owner. Return the budget used."""
+        spent = self._requeue_unseen(log_time_ms, consumer, budget, loss)
+        for lease_id in self.window.leases.lease_ids(consumer, max(0, budget - spent)):
+            spent += self.window.change_owner(lease_id, kept_owner(consumer))
+            if spent >= budget:
+                break
+        return spent
+
+    def adopt(self, items: Iterable[LeaseItem], consumer: str) -> Settled:
+        """Give `consumer` the whole of each lease in `items`, unless a receive request has it."""
+
+        def adopt_run(first: int, last: int, state: RecordState) -> None:
+            owner = self.window.leases.by_id[state.lease_id].consumer
+            # The former consumer still has the lease if its move has not been applied yet.
+            if owner != consumer and (is_kept_owner(owner) or is_connection(owner)):
+                self.window.change_owner(state.lease_id, consumer)
+
+        return self._settle(items, adopt_run)
 
     def set_rules(self, rules: DeliveryRules) -> None:
         self.rules = rules

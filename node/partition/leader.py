@@ -412,6 +412,8 @@ class PartitionLeader:
             self.proposals.add(other, both)
         elif kind == lease_commands.claim_idle.number:
             self._claim(message)
+        elif kind == lease_commands.adopt.number:
+            self._adopt(message)
         elif kind in (lease_commands.ack.number, lease_commands.reject.number):
             self._settle(message.command, waiter, now_ns)
         else:
@@ -689,6 +691,22 @@ class PartitionLeader:
             lease_commands.claim_idle(subscription, consumer_id, lease_ms, ranges, idle_ms, limit, count_delivery),
             on_claimed,
         )
+
+    def _adopt(self, message: Submit) -> None:
+        """Propose giving kept leases to a consumer. It must be attached, or they could follow it after its end."""
+        *_, consumer_id = message.command
+        consumer = self._dispatcher.find(consumer_id)
+        if consumer is None:
+            error = f"the consumer is not attached to {self._replica.name}; nothing was adopted; try again"
+            message.promise.reject(Unavailable(error))
+            return
+
+        def on_adopted(result: Any) -> None:
+            if consumer.share is not None:
+                self._dispatcher.watch(consumer)
+            message.promise.complete(result)
+
+        self.proposals.add(message.command, on_adopted)
 
     def _grant(self) -> bool:
         """Lease records to consumers. Return whether the work limit was reached, so more may be available."""

@@ -222,6 +222,19 @@ class ConsumerProxy:
         if self._pool is not None and self.share is not None and self.share.link is Link.DETACHED:
             self._pool.wake()  # no leader will report the free credit
 
+    def mark_delivered(self, items: Sequence[tuple[int, int, int]]) -> None:
+        """Keep leaders from sending records that the client got on an earlier connection.
+
+        This hides no other delivery, because this consumer's own leases have higher ids.
+        """
+        for lease_id, _, last in items:
+            self.delivered = max(self.delivered, (lease_id, last))
+
+    def on_adopted(self, items: Sequence[tuple[int, int, int]], records: int) -> None:
+        self.held += records
+        for lease_id, _, _ in items:  # a report from before the adoption has made these leases seem ended
+            self._ended_lease_id = min(self._ended_lease_id, lease_id - 1)
+
     def _forget_held(self) -> None:
         self.held = 0
         self._ended_lease_id, _ = self.delivered
@@ -593,9 +606,9 @@ class ConsumerRouter:
 
     def release_leases(self, consumer: ConsumerProxy, request: ReleaseLeasesRpc) -> Promise[None]:
         """Ask the leader to release a consumer's leases, and queue a retry on failure."""
-        # KEEP leaves a cancelled consumer the leases of what it has received, so that it can still ack them.
+        # These leave the client the leases of what it has received, so that it can still ack them.
         # `_retry_release` would release those too, so repeat this exact request instead.
-        if request.loss.blame == Blame.KEEP:
+        if request.loss.blame in (Blame.KEEP, Blame.MOVING):
             return self.call_until_applied(consumer.group, request)
         done: Promise[None] = Promise()
 

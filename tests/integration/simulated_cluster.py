@@ -68,6 +68,7 @@ class World:
         self.nodes: dict[int, Node] = {}
         self.disks: dict[int, SimDisk] = {}
         self.gateways: dict[int, NativeGateway] = {}
+        self._environments: dict[int, Environment] = {}
         self._nursery = nursery
 
     async def start(self) -> None:
@@ -85,6 +86,10 @@ class World:
         self.nodes[node_id] = await Node.open(world.environment, self._settings(node_id))
         await self._serve(node_id, world.environment)
 
+    async def serve_again(self, node_id: int) -> None:
+        """Replace a gateway that was stopped."""
+        await self._serve(node_id, self._environments[node_id])
+
     def _settings(self, node_id: int) -> NodeSettings:
         return NodeSettings(
             name=HOSTS[node_id],
@@ -96,6 +101,7 @@ class World:
     async def _serve(self, node_id: int, environment: Environment) -> None:
         gateway = NativeGateway(environment, self.nodes[node_id].broker, HOSTS[node_id], NATIVE_PORT)
         self.gateways[node_id] = gateway
+        self._environments[node_id] = environment
         await gateway.start()
         self._nursery.start_soon(gateway.run)
 

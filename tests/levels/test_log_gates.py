@@ -24,7 +24,7 @@ from node.coordinator.kafka.group_offsets import (
 from node.coordinator.offsets import CommitOffsets, encode_command
 from node.delivery import lease_owners
 from node.delivery.attributes import RecordAttributes
-from node.delivery.record_state import DeliveryRules
+from node.delivery.record_state import Blame, DeliveryRules
 from node.partition.entry_levels import entry_level
 from node.partition.mailbox import Submit
 from node.raft_groups.log_gate import LogGate
@@ -33,7 +33,7 @@ from node.records.redis.stream_ids import Stamp
 from node.redis_strings import operations
 from node.redis_strings.command_levels import string_level
 from node.rpc.partition import CommandRpc
-from node.state.commands import leases, placement, queues, usage
+from node.state.commands import lease_expiry, leases, placement, queues, usage
 from node.state.commands.redis import stream_groups
 from node.state.commands.table import command_level
 from plait.wire.errors import Unavailable
@@ -72,7 +72,9 @@ def test_every_kind_of_lease_owner_is_known_to_the_last_release():
     """
     constants = [value for name, value in vars(lease_owners).items() if name.isupper()]
     prefixes = {value for value in constants if isinstance(value, str)}
-    assert prefixes == {"pull.", "node.", "sqs.", "share.", "share.batches.", "counted:"}
+    assert prefixes - {"pull.kept."} == {"pull.", "node.", "sqs.", "share.", "share.batches.", "counted:"}
+    # No command takes a kept owner. Replicas treat it as "pull.", and only this loss creates one.
+    assert command_level(lease_expiry.consumer_gone_step("1.1.1", [int(Blame.MOVING)], 1)) == LEVEL_11
 
 
 def test_a_stream_group_operation_needs_the_level_of_its_arguments():

@@ -35,7 +35,7 @@ would_vote = elections._would_vote
     [
         ("queues", [1]),
         ("zones", [2]),
-        pytest.param("planned", [0, 1, 2, 3, 4, 5, 6, 7, 8], marks=pytest.mark.verify),
+        pytest.param("planned", [0, 1, 2, 3, 4, 5, 6, 7, 8, 9], marks=pytest.mark.verify),
         pytest.param("tiering", [1], marks=pytest.mark.verify),
         pytest.param("zones", [0, 1, 3, 4], marks=pytest.mark.verify),
         pytest.param("fairness", [0, 1, 2], marks=pytest.mark.verify),

@@ -261,6 +261,16 @@ def cancel(session: Session, request: core.Cancel, _: memoryview) -> None:
     session.consumers.cancel(request)
 
 
+@handles(core.KeepLeases)
+def keep_leases(session: Session, request: core.KeepLeases, _: memoryview) -> None:
+    session.consumers.keep_leases(request)
+
+
+@handles(core.AdoptLeases)
+def adopt_leases(session: Session, request: core.AdoptLeases, _: memoryview) -> None:
+    session.consumers.adopt_leases(request)
+
+
 @handles(core.Join)
 def join(session: Session, request: core.Join, _: memoryview) -> None:
     promise = session.broker.groups.join(

@@ -27,7 +27,7 @@ from node.routing.credit_pool import CreditPool
 from node.routing.rpc_client import RpcClient
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
 from node.state.commands import leases
-from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
+from plait.wire.errors import BadRequest, NotFound, OutcomeUnknown, PlaitError, SettingInvalid, Unavailable
 from plait.wire.headers.dead_letters import shorten_error
 from replication.runtime.actor import ActorScheduler
 from replication.runtime.promise import Promise, all_of, rejected
@@ -38,6 +38,8 @@ CLAIM_OFFSETS_MAX = 1_000
 """Maximum offsets that a claim may list, since each one is examined."""
 PARTITION_SEARCH_MS = 1_000
 """How long a new consumer waits for one partition's leader before it starts with the others."""
+KEEP_MS = 4_000
+"""How long `keep_leases` waits for the partitions. A node that stops waits a little longer for its clients."""
 
 ProxyFactory = Callable[[int, int, int], ConsumerProxy]
 """Creates a proxy from (partition number, Raft group, prefetch)."""
@@ -153,6 +155,10 @@ class Attachment:
         settings = topic.settings
         return not (settings.auto_delete or settings.expires_ms or settings.single_active_consumer)
 
+    @property
+    def may_keep_leases(self) -> bool:
+        return self._attachments.catalogue.features >= LEVEL_11
+
     def close(self, error: PlaitError) -> None:
         """Detach from all partitions because of `error`, and notify the gateway once."""
         if not self._closed:
@@ -242,6 +248,23 @@ class Attachment:
             counts,
         )
         return self._rpc.call(proxy.group, CommandRpc(command))
+
+    def adopt(self, partition: int, items: Sequence[tuple[int, int, int]]) -> Promise[Settled]:
+        """Take over leases that `keep_leases` has left, given as (lease id, first offset, last offset).
+
+        They then count against the prefetch, and end with this consumer.
+        """
+        if not 0 <= partition < len(self._proxies):
+            return rejected(NotFound(f"there is no partition {partition}; nothing was adopted"))
+        proxy = self._proxies[partition]
+        proxy.mark_delivered(items)
+
+        def count(adopted: Settled) -> Settled:
+            proxy.on_adopted(items, adopted.records)
+            return adopted
+
+        command = leases.adopt(self._subscription, [list(item) for item in items], proxy.consumer_id)
+        return self._rpc.call(proxy.group, SettleLeasesRpc(command)).map(count)
 
     async def attach(self, groups: Sequence[int]) -> Attachment:
         """Attach to every partition (one per Raft group). On failure, detach from all and raise PlaitError."""
@@ -444,11 +467,7 @@ class Attachment:
         `ConsumerOptions.hold`, the seen records stay leased until they are settled or this is called again.
         `held_by_others` is the `held` of the consumers that end together with this one, in a lost connection.
         """
-        on_detached = self.on_detached if not self._closed else None  # only the first call runs it
-        self._closed = True
-        self._attachments.remove(self)
-        if self._pool is not None:
-            self._pool.stop()
+        on_detached = self._leave()
         held = held_by_others + self.held
         ends = []
         for number, proxy in enumerate(self._proxies):
@@ -459,6 +478,39 @@ class Attachment:
             return all_of(ends)
         # `on_detached` may delete the subscription. It runs last, because requeuing can produce dead letters.
         return all_of(ends).and_then(lambda _: on_detached(cancelled))
+
+    def keep_leases(self, seen: Mapping[int, Delivered] | None) -> Promise[None]:
+        """End the consumer, but let the records that the client has seen stay leased, also if this node stops.
+
+        The client settles them, or `adopt`s them, on its next connection. `seen` is as in `detach`. Rejects with
+        OutcomeUnknown if a partition with such records has not confirmed this within KEEP_MS.
+        """
+        assert self.may_keep_leases, "the caller checks this"
+        on_detached = self._leave()
+        ends = []
+        awaited = []
+        for number, proxy in enumerate(self._proxies):
+            loss = self._loss(number, seen, excused=True, keep=False)._replace(blame=Blame.MOVING)
+            ends.append(proxy.close(loss=loss))
+            if (loss.seen_lease_id, loss.seen_offset) != NOTHING_DELIVERED:
+                awaited.append(ends[-1])
+        if on_detached is not None:
+            all_of(ends).and_then(lambda _: on_detached(False))
+        kept: Promise[None] = Promise()
+        all_of(awaited).then(kept.complete_from)
+        if not kept.done:
+            error = OutcomeUnknown("the consumer has ended, and its leases may or may not have been kept")
+            self._proxies[0].call_later(KEEP_MS, partial(kept.reject, error))
+        return kept
+
+    def _leave(self) -> Callable[[bool], Promise[None]] | None:
+        """Mark the consumer as ended. Return `on_detached`, but only the first time."""
+        on_detached = self.on_detached if not self._closed else None
+        self._closed = True
+        self._attachments.remove(self)
+        if self._pool is not None:
+            self._pool.stop()
+        return on_detached
 
 
 class Attachments:

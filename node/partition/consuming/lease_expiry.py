@@ -7,7 +7,7 @@ from itertools import chain
 from typing import Any
 
 from cluster.model.features import LEVEL_11
-from node.delivery.lease_owners import connection_of, is_connection, is_share_owner
+from node.delivery.lease_owners import connection_of, is_connection, is_kept_owner, is_share_owner
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
 from node.dispatch.command_chunks import FIRST_STEP_RUNS
 from node.dispatch.dispatcher import Dispatcher
@@ -78,11 +78,11 @@ class LeaseExpiry:
         An anonymous owner can extend its lease without being attached.
         """
         timeouts = (shared.first_timeout(log_time_ms) for shared in self._state.shared.values())
-        detached = any(
-            each is not None and is_connection(each.consumer) and self._dispatcher.find(each.consumer) is None
-            for each in timeouts
-        )
+        detached = any(each is not None and self._is_detached(each.consumer) for each in timeouts)
         return self._with_loss(lease_expiry.due(), EXCUSED if detached else CRASHED)
+
+    def _is_detached(self, owner: str) -> bool:
+        return is_kept_owner(owner) or (is_connection(owner) and self._dispatcher.find(owner) is None)
 
     def release_commands(self, consumers: list[str], loss: Loss, held_elsewhere: int | None) -> list[list[Any]]:
         """Build the commands that requeue the records leased to `consumers`. Call this before detaching them."""

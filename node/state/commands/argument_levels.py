@@ -9,6 +9,6 @@ from node.state.redrive import RedriveSpec
 
 RULES = tuple_row(DeliveryRules, **RULE_LEVELS)
 REDRIVE_SPEC = tuple_row(RedriveSpec)
-_BLAME = OneOf(plain(Blame) | {Blame.SEVERAL: LEVEL_11})
+_BLAME = OneOf(plain(Blame) | {Blame.SEVERAL: LEVEL_11, Blame.MOVING: LEVEL_11})
 STEP: dict[str, Rule] = {"budget_or_loss": tuple_row(Loss, blame=_BLAME), "budget_after_loss": PLAIN}
 """The last arguments of a step that ends leases: its budget, which a `Loss` may precede."""

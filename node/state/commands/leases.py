@@ -171,6 +171,15 @@ def extend(
     return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
 
 
+@command(390, since=LEVEL_11, settles=True)
+def adopt(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], consumer: str, /
+) -> Settled:
+    """Give a consumer the leases that it kept when it left its previous connection."""
+    shared = state.shared.get(subscription)
+    return shared.adopt(items, consumer) if shared else _all_lost(items)
+
+
 @command(271, settles=True)
 def set_visibility(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], hidden_ms: int, /

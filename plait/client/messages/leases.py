@@ -382,6 +382,14 @@ class LeaseTracker:
         if due:
             self._dirty()
 
+    def open_ranges(self) -> dict[int, list[LeasedRange]]:
+        """Return the unsettled records, by partition."""
+        ranges: dict[int, list[LeasedRange]] = {}
+        for lease in self._leases:
+            of_partition = ranges.setdefault(lease.partition, [])
+            of_partition += [(lease.lease_id, first, last) for first, last in lease.open_ranges()]
+        return ranges
+
     def mark_unverified(self) -> None:
         """Treat all leases as possibly expired, since the broker reports a timeout without naming the lease."""
         for lease in self._leases:

@@ -27,7 +27,15 @@ from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.failover import Address, Failover
 from plait.client.network.login import Exchange, Login
 from plait.client.network.moving import Movable, detach_consumers
-from plait.client.network.protocol import ConnectionCore, ConnectionEnded, HostIsSlow, NearerHost, ResponseReceived
+from plait.client.network.protocol import (
+    ConnectionCore,
+    ConnectionEnded,
+    HostIsSlow,
+    LeasesKept,
+    NearerHost,
+    NodeIsStopping,
+    ResponseReceived,
+)
 from plait.client.network.sockets import RECEIVE_BYTES_MAX
 from plait.client.network.tokens import TokenLogin
 from plait.client.network.transport import ENDED, Transport, transport_for
@@ -112,6 +120,10 @@ class Receiver(Movable, Protocol):
     def on_deliver(self, deliver: Deliver) -> None: ...
 
     def on_gone(self, error: PlaitError) -> None: ...
+
+    def on_node_stopping(self) -> None: ...
+
+    def on_leases_kept(self) -> None: ...
 
     async def cancel(self) -> None: ...
 
@@ -620,6 +632,11 @@ class Connection:
                 raise event.error
             elif isinstance(event, HostIsSlow | NearerHost):
                 self._on_move_suggested(event)
+            elif isinstance(event, NodeIsStopping):
+                for receiver in list(self.receivers.values()):
+                    receiver.on_node_stopping()
+            elif isinstance(event, LeasesKept) and event.tag in self.receivers:
+                self.receivers[event.tag].on_leases_kept()
         if self._response_received is not None:
             self._response_received.set()
 

@@ -1,7 +1,8 @@
 """Detaches a connection's consumers before it leaves a slow or distant host.
 
-No message that the program is working on may be requeued. So the consumers first stop taking new messages, and
-detach only if the program settles (acks, nacks or rejects) the ones that it has within SETTLE_S.
+No message that the program is working on may be requeued. A consumer that can keep its leases detaches at once.
+Any other first stops taking new messages, and detaches only if the program settles (acks, nacks or rejects) the
+ones that it has within SETTLE_S.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class Movable(Protocol):
     def may_move(self) -> bool: ...
 
     @property
-    def is_settled(self) -> bool: ...
+    def may_detach(self) -> bool: ...
 
     def suspend(self) -> None: ...
 
@@ -44,7 +45,7 @@ async def detach_consumers(by_tag: Mapping[int, Movable]) -> bool:
     deadline_s = anyio.current_time() + SETTLE_S
     try:
         while may_move() and anyio.current_time() < deadline_s:
-            if all(consumer.is_settled for consumer in by_tag.values()):
+            if all(consumer.may_detach for consumer in by_tag.values()):
                 for consumer in by_tag.values():
                     consumer.detach()
                 return True

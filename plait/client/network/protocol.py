@@ -23,8 +23,10 @@ from plait.wire.native.frames import FrameReader, check_integers, encode_frame
 from plait.wire.native.requests.core import Hello
 from plait.wire.native.requests.users import OPTION_SCRAM, OPTION_TOKEN, Authenticate
 from plait.wire.native.responses import (
+    LEASES_KEPT,
     NEARER_HOST,
     SLOW_HOST,
+    STOPPING,
     ConsumerGone,
     Deliver,
     Failed,
@@ -60,6 +62,17 @@ class HostIsSlow:
     """The broker suggests that the client use another host."""
 
 
+class NodeIsStopping:
+    """The broker is about to end the connection, and asks its consumers to keep their leases."""
+
+
+@dataclass(frozen=True, slots=True)
+class LeasesKept:
+    """The stopping broker has ended a consumer, and kept its leases for the next connection."""
+
+    tag: int
+
+
 @dataclass(frozen=True, slots=True)
 class NearerHost:
     """The broker suggests a host in the client's rack."""
@@ -67,7 +80,18 @@ class NearerHost:
     address: object
 
 
-Event = HostIsSlow | NearerHost | Welcome | Ok | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
+Event = (
+    HostIsSlow
+    | NearerHost
+    | NodeIsStopping
+    | LeasesKept
+    | Welcome
+    | Ok
+    | ResponseReceived[T]
+    | Deliver
+    | ConsumerGone
+    | ConnectionEnded
+)
 
 
 class ConnectionCore(Generic[T]):
@@ -153,7 +177,11 @@ class ConnectionCore(Generic[T]):
                     events.append(response)
                 elif response.correlation:
                     events.append(ResponseReceived(self._token(response.correlation), response))
-                # Correlation id 0 marks a heartbeat. It causes no event unless it suggests another host.
+                # Correlation id 0 marks a heartbeat. It causes no event unless it has a field.
+                elif STOPPING in response.fields:
+                    events.append(NodeIsStopping())
+                elif LEASES_KEPT in response.fields:
+                    events.append(LeasesKept(response.fields[-1]))
                 elif SLOW_HOST in response.fields:
                     events.append(HostIsSlow())
                 elif NEARER_HOST in response.fields:  # the last field is that host's address

@@ -13,6 +13,7 @@ These terms are used below:
   counting a delivery.
 - A "probe" is an empty delivery, with which the broker asks after a lease timeout whether the application still
   reads.
+- A "gap" is the time between two connections, if the leases were kept (kept_leases.py).
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from plait.client.network.connection import Connection, Reply, closed_error, ign
 from plait.client.network.metadata import current_partition_count
 from plait.client.queues.admin import CLAIM_RECORDS, claim
 from plait.client.queues.flow import PREFETCH_BYTES, FlowControl
+from plait.client.queues.kept_leases import Adoption, Gap
 from plait.client.queues.postponed import PostponedMessages
 from plait.client.runtime.backoff import JitteredBackoff
 from plait.client.runtime.durations import Duration, seconds
@@ -44,11 +46,20 @@ from plait.client.runtime.event_loop import Event, is_orderly, new_event
 from plait.client.runtime.future import Future
 from plait.common.plural import plural
 from plait.wire.batch import RecordRun, iterate_run
-from plait.wire.errors import FEATURE_LEVEL, InUse, LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
+from plait.wire.errors import (
+    FEATURE_LEVEL,
+    InUse,
+    LeaseLost,
+    NotFound,
+    NotLeader,
+    PlaitError,
+    SettingInvalid,
+)
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_POSTPONE
-from plait.wire.native.requests.core import Cancel, Consume, Ping, Settle
-from plait.wire.native.responses import Deliver, Ok, Settled, read_result
+from plait.wire.native.features import FEATURE_KEEP, FEATURE_POSTPONE
+from plait.wire.native.pinning import PinnedName
+from plait.wire.native.requests.core import Cancel, Consume, KeepLeases, Ping, Settle
+from plait.wire.native.responses import Attached, Deliver, Ok, Settled, read_result
 
 PREFETCH_RECORDS = 100
 """Default limit on a consumer's unacknowledged messages."""
@@ -132,6 +143,11 @@ class Attachment:
         self._suspended = False  # whether delivery is paused before a move to another host
         self._paused = False  # whether the application has paused delivery
         self._attached = False  # whether CONSUME was sent on this connection, and has not failed or ended
+        self._pinned_name = ""
+        """The source's name with its id, if the broker knows that this consumer keeps its leases."""
+        self._may_keep = False  # whether the cluster had the feature level for that when this consumer attached
+        self._gap: Gap | None = None
+        self._adoption: Adoption | None = None
         self._reclaim_until_s = -math.inf
         """Until then InUse is retried, because this exclusive consumer's own old registration may cause it."""
         self.confirmed = False
@@ -155,6 +171,8 @@ class Attachment:
 
     @property
     def _wants_messages(self) -> bool:
+        if self._gap is not None or (self._adoption is not None and not self._adoption.is_answered):
+            return False  # the kept messages do not count against the prefetch yet
         return not (self._stopped or self._suspended or self._paused)
 
     def take(self, now_s: float) -> Leased | None:
@@ -240,6 +258,9 @@ class Attachment:
             return
         future: Future[None] = Future()
         with anyio.move_on_after(CANCEL_S):
+            with suppress(PlaitError):
+                while self._gap is not None:  # only the next connection can settle and requeue kept messages
+                    await self.wait()
             if self.connection.up:
                 self._postponed.release_all()
                 self._collect()  # this can close an abandoned consumer
@@ -272,7 +293,7 @@ class Attachment:
         self._notify()
 
     def _release_prefetched(self) -> None:
-        if self._attached and not self.closed:
+        if (self._attached or self._gap is not None) and not self.closed:
             self._flow.pause()
             for message in self._take_current():
                 self.release(message.lease, message.offset)
@@ -291,7 +312,7 @@ class Attachment:
             self._end_if_abandoned()
             self.connection.timers.call_later(self.lease_ms / 1000, self.cancel_soon)
 
-    # Leaving a slow host
+    # Leaving a host that is slow or stopping
 
     @property
     def may_move(self) -> bool:
@@ -302,8 +323,12 @@ class Attachment:
         return self.confirmed and not self.options.get("exclusive") and not self.tracker.has_transactions
 
     @property
-    def is_settled(self) -> bool:
-        return not (self.tracker.open_records or self.tracker.has_unsent or self._in_flight or self.closed)
+    def may_detach(self) -> bool:
+        return not self.closed and (self._may_keep or self._is_settled)
+
+    @property
+    def _is_settled(self) -> bool:
+        return not (self.tracker.open_records or self.tracker.has_unsent or self._in_flight)
 
     def suspend(self) -> None:
         self._suspended = True
@@ -315,31 +340,120 @@ class Attachment:
 
     def detach(self) -> None:
         """Cancel the registration, so that the deliveries on their way here do not count as failed."""
+        if not self._is_settled:
+            self._keep_leases()
+            return
         self._postponed.release_all()
         self._collect()
         self.connection.post(self._cancel_request(), ignore_reply)
         self._detached()
 
+    def on_node_stopping(self) -> None:
+        if self.confirmed and self._pinned_name and not self.closed:
+            self._keep_leases()
+
+    def on_leases_kept(self) -> None:
+        if not self.closed:
+            gap = self._gap or self._begin_gap()
+            gap.is_begun_by_broker = True
+            self._release_prefetched()
+            self._detached()
+
+    def _keep_leases(self) -> None:
+        """End the registration, but not the leases of the messages that the application has."""
+        self._release_prefetched()
+        self._postponed.release_all()
+        if self._auto_extend:  # so that the gap may last a whole lease
+            self.tracker.renew(self.connection.loop.time(), older_s=0.0, span_ms=self.lease_ms)
+        self._collect()
+        if self.closed:  # it was abandoned, and has now settled everything
+            return
+        request = KeepLeases(self.tag, self._last_unsettled())
+        gap = self._begin_gap()
+
+        def on_response(reply: Reply) -> None:
+            if not isinstance(reply, Ok) and self._gap is gap and not gap.is_begun_by_broker:
+                self._forget_leases()
+
+        self.connection.post(request, on_response)
+        self._detached()
+
+    def _last_unsettled(self) -> list[tuple[int, int, int]]:
+        """Return `seen` for only the partitions with leases to keep, because the broker waits for each of them."""
+        settling = {settlement.partition for settlement in self._in_flight}
+        seen = {partition: last for partition, last in self._seen.items() if partition in settling}
+        # `_seen` can lack a message that another thread is just taking.
+        for partition, ranges in self.tracker.open_ranges().items():
+            last_open = max((lease_id, last) for lease_id, _, last in ranges)
+            seen[partition] = max(last_open, seen.get(partition, last_open))
+        return [(partition, *last) for partition, last in sorted(seen.items())]
+
+    def _begin_gap(self) -> Gap:
+        gap = self._gap = Gap()
+        # A transaction's ack may precede the next CONSUME, and a new queue of this name has the same lease ids.
+        self.tracker.source = self._pinned_name
+
+        def give_up() -> None:
+            if self._gap is gap:
+                self._forget_leases()
+
+        self.connection.timers.call_later(self.lease_ms / 1000, give_up)
+        return gap
+
+    def _end_gap(self, gap: Gap) -> None:
+        """Carry on with the kept leases, now that the consumer is attached again."""
+        self._gap = None
+        self.tracker.source = self.queue
+        for settlement, request in gap.waiting:
+            self._send(settlement, request)
+        if self._auto_extend:
+            self.tracker.renew(self.connection.loop.time(), older_s=0.0, span_ms=self.lease_ms)
+        self._adoption = Adoption(self.connection, self.tag, self._resume_delivery)
+        self._adoption.start(self.tracker.open_ranges())
+        self._collect()
+
+    def _fail_waiting(self, gap: Gap) -> None:
+        for settlement, _ in gap.waiting:
+            self._fail(settlement, _unsent_error())
+        gap.waiting.clear()
+
     # Connection events
 
     def on_connect(self) -> None:
-        if not self._attached and not self.closed:
-            if self._abandoned or self._stopped:
-                self._close()
-                return
-            self._attached = True
-            options = {**self.options, "probe": True}
-            self.connection.post(
-                Consume(self.tag, self.queue, self._subscription, self.prefetch, self.lease_ms, options),
-                self._on_consume_response,
-            )
+        if self._attached or self.closed:
+            return
+        # Another consumer could take the place of an exclusive one in the gap.
+        keeps = self._auto_extend and not self.options.get("exclusive")
+        if not self.connection.supports(FEATURE_KEEP):
+            keeps = False
+            self._forget_leases()
+        if self._gap is not None and self._is_settled:
+            self._forget_leases()  # there is nothing to carry on with
+        is_ending = self._abandoned or self._stopped
+        if is_ending and self._gap is None:
+            self._close()
+            return
+        self._attached = True
+        options = {**self.options, "probe": True}
+        if keeps:
+            options["keep"] = True
+        if self._gap is not None:
+            options["throttled"] = True
+            self._flow.start_paused()
+        prefetch = 0 if is_ending else self.prefetch
+        request = Consume(self.tag, self.tracker.source, self._subscription, prefetch, self.lease_ms, options)
+        self.connection.post(request, partial(self._on_consume_response, request))
 
     def on_disconnect(self) -> None:
         self._detached()
+        if self.connection.closed or self.connection.fatal is not None:
+            self._forget_leases()
+        elif self._gap is not None and self.connection.outage_error is not None:
+            self._fail_waiting(self._gap)
         self._notify()
 
     def _detached(self) -> None:
-        """Discard buffered messages and leases after the broker has dropped this consumer and requeued them."""
+        """Discard buffered messages after the broker has dropped this consumer, and the leases unless kept."""
         if self.confirmed and self.options.get("exclusive"):
             self._reclaim_until_s = self.connection.loop.time() + self.lease_ms / 1000 + RECLAIM_S
         self._attached = False
@@ -347,10 +461,13 @@ class Attachment:
         self._runs.clear()
         self._flow.clear()
         self.current = iter(())
-        self._forget_leases()
+        if self._gap is None:
+            self._forget_leases()
+        elif self._adoption is not None:
+            self._adoption.cancel()
 
     def on_deliver(self, deliver: Deliver) -> None:
-        if self._abandoned or self.error is not None or not self._attached:
+        if self._abandoned or self.error is not None or not (self._attached or self._gap):
             return  # CANCEL will requeue them
         now_s = self.connection.loop.time()
         if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
@@ -367,7 +484,7 @@ class Attachment:
             lease.valid_until_s = lease.ends_s = self._awake_s + self.lease_ms / 1000
             self._runs.append((lease, run))
             self._flow.add(len(run.body))
-        if self._stopped or self._suspended or self._paused:
+        if self._stopped or self._suspended or self._paused or self._gap:
             self._release_prefetched()  # these were sent before the broker paused delivery
         self._notify()
 
@@ -381,19 +498,33 @@ class Attachment:
             self._forget_leases()
         self._notify()
 
-    def _on_consume_response(self, reply: Reply) -> None:
+    def _on_consume_response(self, consume: Consume, reply: Reply) -> None:
         if isinstance(reply, Ok):
             self._backoff.reset()
             self.subscribe_request = None
             self.confirmed = True
+            self._pinned_name = ""
+            self._may_keep = False
+            if "keep" in consume.options:
+                attached = read_result(Attached, reply)
+                self._pinned_name = PinnedName(self.queue, self.connection.cluster_id, attached.topic_id).encode()
+                self._may_keep = attached.may_keep
+            if self._gap is not None:
+                self._end_gap(self._gap)
             if self._paused and not self.closed:
                 self._flow.pause()
+            elif "throttled" in consume.options:
+                self._resume_delivery()
             self._notify()
             return
         self._attached = False
         request = self.subscribe_request
         may_send = self.connection.up and not self.closed
-        if isinstance(reply, NotFound) and request is not None and may_send:
+        if isinstance(reply, NotFound) and consume.name != self.queue:
+            # The source of the kept leases is gone, but there may be a new one of its name.
+            self._forget_leases()
+            self._attach_later()
+        elif isinstance(reply, NotFound) and request is not None and may_send:
             # The shared subscription was deleted when its last consumer left, so create it again.
             self.connection.post(request, self._on_resubscribed)
         elif reply.retriable or (isinstance(reply, InUse) and self.connection.loop.time() < self._reclaim_until_s):
@@ -418,12 +549,15 @@ class Attachment:
     # Settlements
 
     def _schedule_collect(self) -> None:
-        self.connection.before_write(self._collect)
+        if self._gap is None:
+            self.connection.before_write(self._collect)
+        else:  # without a connection, `before_write` would collect the settlement before it has its ranges
+            self.connection.timers.call_later(0, self._collect)
 
     def _collect(self) -> None:
         """Send the settlements that the tracker has batched."""
         for settlement in self.tracker.collect():
-            if not self._attached:
+            if not self._attached and self._gap is None:
                 self._fail(settlement, _unsent_error())
                 continue
             self._in_flight[settlement] = None
@@ -432,11 +566,18 @@ class Attachment:
                 request = Settle(
                     self.tag, settlement.partition, settlement.action, settlement.span_ms, ranges, settlement.error
                 )
-                if settlement.action == "release" and settlement.span_ms:
-                    self._postpone(settlement, request)
-                else:
-                    self.connection.post(request, partial(self._on_settle_response, settlement))
+                self._send(settlement, request)
         self._end_if_abandoned()
+
+    def _send(self, settlement: Settlement, request: Settle) -> None:
+        if self._gap is not None:
+            self._gap.waiting.append((settlement, request))
+            if self.connection.outage_error is not None:
+                self._fail_waiting(self._gap)
+        elif request.action == "release" and request.span_ms:
+            self._postpone(settlement, request)
+        else:
+            self.connection.post(request, partial(self._on_settle_response, settlement, request))
 
     def _postpone(self, settlement: Settlement, request: Settle) -> None:
         """Send a release with a delay. If the broker cannot delay it, hold the messages for that time."""
@@ -448,20 +589,20 @@ class Attachment:
             else:
                 span_ms = self._postponed.hold(partition, request.ranges, request.span_ms)
                 instead = Settle(self.tag, partition, "extend", span_ms, request.ranges)
-            self.connection.post(instead, partial(self._on_settle_response, settlement))
+            self.connection.post(instead, partial(self._on_settle_response, settlement, instead))
 
         def on_response(reply: Reply) -> None:
             if not isinstance(reply, Ok) and reply.details.get("reason") == FEATURE_LEVEL:
                 hold()
             else:
-                self._on_settle_response(settlement, reply)
+                self._on_settle_response(settlement, request, reply)
 
         if self.connection.supports(FEATURE_POSTPONE):
             self.connection.post(request, on_response)
         else:
             hold()
 
-    def _on_settle_response(self, settlement: Settlement, reply: Reply) -> None:
+    def _on_settle_response(self, settlement: Settlement, request: Settle, reply: Reply) -> None:
         if isinstance(reply, Ok):
             settlement.on_response(read_result(Settled, reply).lost)
             if settlement.future.done:
@@ -470,6 +611,8 @@ class Attachment:
                     self.watches.check()
                 if settlement.unawaited:
                     self.tracker.lost_records += sum(last - first + 1 for first, last in settlement.lost)
+        elif self._gap is not None and self._gap.is_begun_by_broker:
+            self._gap.waiting.append((settlement, request))
         else:
             # NotFound means that the broker ended this consumer and its notification has not arrived yet.
             ended = isinstance(reply, NotLeader | NotFound)
@@ -485,7 +628,8 @@ class Attachment:
         if self._auto_extend and not self.closed:
             interval_s = self.lease_ms / 1000 / EXTENSIONS_PER_LEASE
             # Leases that are younger than half an interval can wait for the next round.
-            self.tracker.renew(anyio.current_time(), older_s=interval_s / 2, span_ms=self.lease_ms)
+            if self._gap is None:
+                self.tracker.renew(anyio.current_time(), older_s=interval_s / 2, span_ms=self.lease_ms)
             self.connection.timers.call_later(interval_s, self._renew_leases)
 
     # Lease validity
@@ -617,12 +761,19 @@ class Attachment:
         self._ready.clear()
         self._seen.clear()
         self._postponed.forget()
+        if self._adoption is not None:
+            self._adoption.cancel()
+        if self._gap is not None:
+            self._fail_waiting(self._gap)
+            self._gap = None
+            self.tracker.source = self.queue
+            self._notify()
         for settlement in self.tracker.forget():
             self._fail(settlement, _unsent_error())
         self.watches.check()
 
     def _end_if_abandoned(self) -> None:
-        if self._abandoned and not self.tracker.open_records:
+        if self._abandoned and not self.tracker.open_records and self._gap is None:
             self.cancel_soon()
 
     def cancel_soon(self) -> None:
@@ -660,7 +811,8 @@ class Consumer:
 
     Consumers of one queue compete for its messages. Each holds up to `prefetch` leases, which `auto_extend` renews
     while the consumer is open. The consumer reattaches automatically after a lost connection. Its unacknowledged
-    messages are then redelivered, and acknowledging the old copies raises LeaseLost.
+    messages are then redelivered, and acknowledging the old copies raises LeaseLost. But with `auto_extend`, they
+    keep their leases through a node's graceful restart, if the client reconnects before they time out.
 
     Leaving `async with queue.consume() as consumer:` requeues unsettled messages immediately. A consumer that is
     dropped without closing does so once the messages you received are settled. Prefetched messages that you never
@@ -730,8 +882,8 @@ class Consumer:
     def watch_lease(self, message: Leased, callback: Callable[[], None]) -> Callable[[], None]:
         """Call `callback` once, on the event loop, if `message` loses its lease. Return a function that cancels.
 
-        A lease is lost with the connection or the consumer, when the broker refuses to renew it, or shortly before
-        it times out. The callback does not run once this `message` object is settled or a transaction has it.
+        A lease is lost when the connection fails, the consumer ends or the broker refuses to renew it, or shortly
+        before it times out. The callback does not run once this `message` is settled or a transaction has it.
         """
         assert self._attachment is not None, "the message is from this consumer"
         return self._attachment.watches.add(message, callback)

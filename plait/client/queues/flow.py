@@ -37,6 +37,10 @@ class FlowControl:
         """Ask the broker to pause delivery until the application requests another message."""
         self._throttle(True)
 
+    def start_paused(self) -> None:
+        """Record that the broker has paused delivery without a FLOW."""
+        self._throttled = True
+
     def clear(self) -> None:
         """Record that the buffer is empty, and resume delivery."""
         self.remove(self._buffered_bytes)

@@ -31,7 +31,9 @@ FEATURE_POSTPONE = "postpone"
 """Broker feature: the action "release" honours `span_ms`, or is refused below feature level 11."""
 FEATURE_WORKERS = "workers"
 """Broker feature: CHANGE_IF, NAME_CLIENT and CONSUMERS."""
-BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG, FEATURE_POSTPONE, FEATURE_WORKERS)
+FEATURE_KEEP = "keep"
+"""Broker feature: KEEP_LEASES, ADOPT_LEASES, and the options `keep` and `throttled` of CONSUME."""
+BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG, FEATURE_POSTPONE, FEATURE_WORKERS, FEATURE_KEEP)
 """What the broker advertises, at any feature level."""
 
 ATTEMPT_BITS = 32

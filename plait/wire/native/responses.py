@@ -56,6 +56,10 @@ _DELIVERED = "lease_id base_offset base_timestamp_ms first_delta count deliverie
 """The fields of each run in a DELIVER frame."""
 SLOW_HOST = "slow"
 """The field of a heartbeat that asks the client to use another host."""
+STOPPING = "stopping"
+"""The field of a heartbeat that asks the client for KEEP_LEASES, because its node is about to stop."""
+LEASES_KEPT = "kept"
+"""The first field of a heartbeat that says that a stopping node has kept a consumer's leases. Its tag follows."""
 NEARER_HOST = "nearer"
 """Marks the address of a host in the client's rack.
 
@@ -393,6 +397,15 @@ class Settled:
 
 
 @dataclass(slots=True)
+class Attached:
+    """Response to a CONSUME with the option `keep`."""
+
+    topic_id: int
+    may_keep: bool
+    """Whether the cluster already has the feature level for KEEP_LEASES."""
+
+
+@dataclass(slots=True)
 class Assigned:
     """A consumer group member's partition assignment, in response to JOIN and HEARTBEAT."""
 
@@ -426,6 +439,7 @@ _RESULTS: dict[type[Any], Layout[Any]] = {
         layout("the response to COMMITTED", Positions, tuples("partition offset", I31_MAX)),
         layout("the response to POSITION", Positioned, U63, positions(I31_MAX)),
         layout("the response to JOIN or HEARTBEAT", Assigned, U63, partitions_by_topic),
+        layout("the response to CONSUME", Attached, U63, boolean),
         layout("the response to LAG", Counted, U63),
         layout("the response to SETTLE", Settled, U63, ranges("first last", I31_MAX)),
     )
@@ -444,6 +458,7 @@ R = TypeVar(
     Positions,
     Positioned,
     Assigned,
+    Attached,
     Settled,
     Ok,
 )

@@ -68,6 +68,12 @@ NO_CLIENT: dict[str, list[str]] = {
         "catalogue ClaimGroup",
         "catalogue ReleaseGroups",
     ],
+    "Below its level, a node keeps no leases. See test_kept_leases.py.": [
+        "partition adopt",
+        "partition consumer_gone_step budget_or_loss blame =7",
+        "partition due_step budget_or_loss blame =7",
+        "partition node_restarted_step budget_or_loss blame =7",
+    ],
     "Only a cluster below the floor gets it. See test_full_stop.py.": ["catalogue ActivateWithoutOldNodes"],
 }
 """By reason, the parts that no request causes in a mixed cluster."""

@@ -18,14 +18,14 @@ async def moves(world, client, wait_s=1):
 
 
 @pytest.mark.parametrize(("work_s", "has_moved"), [(0.5, True), (5.5, False)])
-def test_each_message_is_delivered_once_and_in_order(work_s, has_moved):
+def test_without_auto_extend_each_message_is_delivered_once_and_in_order(work_s, has_moved):
     async def scenario(world):
         async with world.client() as client:
             queue = await client.queue("jobs", partitions=1)
             for number in range(12):
                 await queue.publish(str(number))
             before, received = node_of(client), []
-            async for message in queue.consume(prefetch=5, idle_timeout_s=1):
+            async for message in queue.consume(prefetch=5, auto_extend=False, idle_timeout_s=1):
                 received.append((int(message.text), message.deliveries))
                 if len(received) == 2:
                     assert not await moves(world, client, work_s)
@@ -36,13 +36,29 @@ def test_each_message_is_delivered_once_and_in_order(work_s, has_moved):
     simulate(0, scenario)
 
 
+def test_consumer_that_keeps_its_leases_moves_at_once_and_keeps_the_order():
+    async def scenario(world):
+        async with world.client() as client:
+            queue = await client.queue("jobs", partitions=1)
+            await queue.publish_many([str(number) for number in range(12)])
+            received = []
+            async for message in queue.consume(prefetch=5, idle_timeout_s=1):
+                received.append((int(message.text), message.deliveries))
+                if len(received) in (2, 3):
+                    assert await moves(world, client, 0.5)
+                await message.ack()
+            assert received == [(number, 1) for number in range(12)]
+
+    simulate(0, scenario)
+
+
 def test_waiting_to_move_does_not_count_as_an_empty_queue():
     async def scenario(world):
         async with world.client() as client:
             queue = await client.queue("jobs", partitions=1)
             await queue.publish("held")
             await queue.publish("next")
-            async with queue.consume(idle_timeout_s=1) as consumer:
+            async with queue.consume(auto_extend=False, idle_timeout_s=1) as consumer:
                 held = await anext(consumer)
                 assert not await moves(world, client)
                 assert (await anext(consumer)).text == "next"

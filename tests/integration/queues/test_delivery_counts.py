@@ -190,7 +190,7 @@ async def test_broker_restart_does_not_count_as_a_failed_delivery(tmp_path: Path
         async with plait.connect(broker.address) as client:
             jobs = await Jobs.create(client, "durable")
             await jobs.source.publish(b"held")
-            async with jobs.consume() as consumer:
+            async with jobs.consume(lease_s=None if killed else 3) as consumer:  # a shutdown keeps the lease
                 await anext(consumer)
                 await anyio.to_thread.run_sync(broker.kill if killed else broker.stop)
     with broker:

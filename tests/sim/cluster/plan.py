@@ -235,6 +235,7 @@ PLANNED_WORKLOADS = (
     "Redis group",
     "transactions",
     "fair queue",
+    "kept leases",
 )
 ZONE_WORKLOADS = (
     "pipelined publishes",

@@ -191,6 +191,7 @@ STATES = {
         "node joined",
         "node drained",
         "node restarted",
+        "lease kept",
     ),
     "credit": ("undelivered lease requeued", "crash with several messages", "partition added to a consumer"),
     "fairness": ("backlog overtaken", "retry delayed", "tenant's message dead-lettered"),

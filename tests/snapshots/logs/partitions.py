@@ -185,6 +185,11 @@ class PartitionLog(LogGenerator):
         )
 
     @step(2)
+    def adopt(self):
+        self.require(self.level >= LEVEL_11)
+        return leases.adopt(*self.leased(), self.one_of(CONNECTIONS))
+
+    @step(2)
     def settle_late(self):
         name, items = self.leased()
         late = [[lease_id, *self.stored_span()] for lease_id, _, _ in items]

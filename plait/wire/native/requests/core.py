@@ -295,6 +295,23 @@ class Cancel(Request):
     """
 
 
+@request(38, "KEEP_LEASES")
+class KeepLeases(Request):
+    """Like CANCEL, but the messages up to `seen` stay leased until they are settled, adopted or time out."""
+
+    tag: Annotated[int, TAG]
+    seen: Annotated[Sequence[tuple[int, int, int]], _SEEN]
+
+
+@request(39, "ADOPT_LEASES")
+class AdoptLeases(Request):
+    """Give a consumer the leases that were kept. They then count against its prefetch, and end with it."""
+
+    tag: Annotated[int, TAG]
+    partition: Annotated[int, U31]
+    ranges: Annotated[Sequence[tuple[int, int, int]], LEASED]
+
+
 @request(35, "SUBSCRIPTIONS", read_only=True)
 class Subscriptions(Request):
     """List the subscriptions of a topic or queue, with their lag or backlog."""

@@ -38,9 +38,12 @@ class Director:
             "node drained": self._drain,
             "node restarted": self._restart,
         }
+        names = [*events, "leaders displaced", "leader pinned"]
+        first_names = list(self._world.load.first_events)
+        events["hosts turned slow"] = self._suggest_other_hosts  # only SDK clients notice it
         end_s = trio.current_time() + self._world.plan.shape.safety_ms / 1_000
-        while trio.current_time() < end_s:
-            name = self._random.choice([*events, "leaders displaced", "leader pinned"])
+        while first_names or trio.current_time() < end_s:
+            name = first_names.pop(0) if first_names else self._random.choice(names)
             self._world.events.note("planned", name)
             await events[name]()
             self._world.events.reached(name)
@@ -69,6 +72,10 @@ class Director:
     async def _transfer(self, group, replica: int) -> None:
         await outcome(group.transfer(replica))
 
+    async def _suggest_other_hosts(self) -> None:
+        for life in self._world.lives():
+            life.gateway.suggest_other_hosts()
+
     async def _join(self) -> None:
         box = self._world.boxes[-1]
         box.switch_on()
@@ -85,7 +92,7 @@ class Director:
         return any(node in assignment.nodes for _, assignment in self._world.newest().assignments.items())
 
     async def _restart(self) -> None:
-        """Restart a node without clients, after it has taken over what it can."""
+        """Restart a node that has only SDK clients, after it has taken over what it can."""
         await self._displace_leaders()
         await trio.sleep(0.2)
         box = self._random.choice([box for box in self._world.boxes[OBSERVED_NODES:] if box.is_on])
@@ -94,7 +101,9 @@ class Director:
 
         async def hand_over() -> None:
             await life.node.hand_over()
-            await trio.sleep(0.1)  # a real node closes its listeners meanwhile
+            await life.gateway.send_consumers_away()
+            await life.gateway.stop()
+            await trio.sleep(0.1)  # a real node closes its other listeners meanwhile
             handed_over.set()
 
         life.node.broker.tasks.spawn("shutdown", hand_over)

@@ -43,6 +43,8 @@ class Program(Workload):
     is_queue = True
     own_settings: ClassVar[dict[str, Any]] = {}
     headers: Headers = ()
+    first_events: tuple[str, ...] = ()
+    """The director's events that this program needs in every run."""
 
     def __init__(self, world) -> None:
         super().__init__(world)

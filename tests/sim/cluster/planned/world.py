@@ -10,11 +10,12 @@ from tests.sim.cluster.gateways.workload import Client, until
 from tests.sim.cluster.gateways.world import GatewayWorld
 from tests.sim.cluster.plan import Plan
 from tests.sim.cluster.planned.director import Director
+from tests.sim.cluster.planned.kept_leases import KeptLeases
 from tests.sim.cluster.planned.programs import NAME, OBSERVED_NODES, PROGRAMS
 
 
 class PlannedWorld(GatewayWorld):
-    workloads = PROGRAMS
+    workloads = PROGRAMS | {"kept leases": KeptLeases}
 
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)

@@ -66,6 +66,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "lag",
                     "postpone",
                     "workers",
+                    "keep",
                 ],
             },
         )
