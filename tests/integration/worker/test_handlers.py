@@ -6,7 +6,6 @@ import asyncio
 import functools
 import logging
 import threading
-from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -19,9 +18,7 @@ import plait
 from plait.client.queues import replies
 from plait.wire.partitioning import partition_for_key
 from plait.worker.options import Policy
-
-HANG_S = 60
-FAST = {"backoff_s": 0.001}
+from tests.integration.worker.serving import FAST, HANG_S, dead_letter, serving, until
 
 
 @dataclass
@@ -35,32 +32,6 @@ class Struct(msgspec.Struct):
 
 class Model(pydantic.BaseModel):
     number: int
-
-
-@pytest.fixture
-async def client(plait_broker):
-    async with plait_broker.connect() as client:
-        yield client
-
-
-@asynccontextmanager
-async def serving(app, client, **options):
-    with anyio.fail_after(HANG_S):
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(functools.partial(app.serve, client, **options))
-            yield
-            app.stop()
-
-
-async def until(condition):
-    with anyio.fail_after(HANG_S):
-        while not condition():  # noqa: ASYNC110 - threads set these conditions
-            await anyio.sleep(0.005)
-
-
-async def dead_letter(client, name):
-    async with (await client.queue(name)).consume() as consumer:
-        return await anext(consumer)
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])

@@ -5,17 +5,15 @@ import os
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
 from importlib.util import find_spec
-from pathlib import Path
 
 import pytest
 
 import plait.blocking
+from tests.integration.brokers import ROOT
+from tests.integration.worker.project import HANG_S, until
 
-ROOT = Path(__file__).resolve().parents[3]
-HANG_S = 60
 FRAMEWORK = "django.tasks" if find_spec("django.tasks") else "django_tasks"
 PROJECT = {
     "settings.py": """
@@ -186,13 +184,6 @@ def project(tmp_path, plait_broker):
 def client(plait_broker):
     with plait_broker.connect_blocking() as client:
         yield client
-
-
-def until(condition):
-    deadline_s = time.monotonic() + HANG_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.02)
 
 
 def test_worker_runs_tasks_by_priority_with_retries_and_dead_letters(project, client):

@@ -7,19 +7,17 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 import plait.blocking
 from plait.cli.main import main
 from plait.common.child_process import kill_and_reap
+from tests.integration.brokers import ROOT
 from tests.integration.clusters import free_port
+from tests.integration.worker.project import HANG_S, until
 
-ROOT = Path(__file__).resolve().parents[3]
-HANG_S = 60
 TASKS = """
 import os, pathlib, time
 import plait
@@ -66,13 +64,6 @@ def jobs(plait_broker):
 def start_worker(start, plait_broker):
     arguments = "worker", "tasks:app", "--namespace", plait_broker.namespace
     return lambda *more: start(*arguments, *more, PLAIT_SERVER=plait_broker.address)
-
-
-def until(condition):
-    deadline_s = time.monotonic() + HANG_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.01)
 
 
 def wait_for_log(folder, text, times=1):
