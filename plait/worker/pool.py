@@ -88,7 +88,9 @@ class Pool:
         self._settings = settings
         self._setup = setup
         self._threads = threads
-        self._free = anyio.Semaphore(settings.processes)
+        self._free = anyio.Semaphore(settings.processes, fast_acquire=True)
+        self._waiting: set[anyio.CancelScope] = set()
+        self._is_stopping = False
         self._idle: list[_Child] = []
         self._tasks: TaskGroup
 
@@ -112,22 +114,47 @@ class Pool:
 
     async def run(self, job: Job) -> Any:
         """The executor of the handlers in the pool."""
-        async with self._free:
-            child = await self._take_child()
-            try:
-                job.begin()
-                done = await self._converse(child, job)
-            except BaseException:
-                await self._kill(child)
-                raise
+        child = await self._acquire()
+        try:
+            job.begin()
+            done = await self._converse(child, job)
+        except BaseException:
+            await self._kill(child)
+            raise
+        else:
             child.jobs += 1
             if self._is_worn(child, done):
                 self._tasks.start_soon(self._retire, child)
             else:
                 self._idle.append(child)
+        finally:
+            self._free.release()
         if done.failure is not None:
             raise done.failure.exception()
         return done.result
+
+    def stop(self) -> None:
+        """Leave the messages that still wait for a process to other workers."""
+        self._is_stopping = True
+        for waiting in self._waiting:
+            waiting.cancel()
+
+    async def _acquire(self) -> _Child:
+        """Raises Postpone."""
+        if self._is_stopping:
+            raise Postpone(0)
+        with anyio.CancelScope() as waiting:
+            self._waiting.add(waiting)
+            try:
+                await self._free.acquire()
+                try:
+                    return await self._take_child()
+                except BaseException:
+                    self._free.release()
+                    raise
+            finally:
+                self._waiting.remove(waiting)
+        raise Postpone(0)
 
     async def _start_all(self) -> None:
         starting = [_Child(self._setup) for _ in range(self.size)]

@@ -199,6 +199,8 @@ class Service:
         logger.info("Stopping; waiting for %d running handlers", running)
         for runner in self._runners:
             runner.stop()
+        if self._pool is not None:
+            self._pool.stop()
         draining.deadline = anyio.current_time() + self._settings.drain_timeout_s
         while True:
             await self._tick()

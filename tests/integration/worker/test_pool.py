@@ -258,6 +258,18 @@ def test_job_finishes_when_a_supervisor_signals_every_process(project):
     assert (project.events("done"), project.client.queue("jobs").backlog().records) == (["wait"], 0)
 
 
+def test_draining_worker_gives_back_the_jobs_that_wait_for_a_process(project):
+    project.write(PID.replace("max_attempts=1", "max_attempts=1, concurrency=3"))
+    project.publish("wait", "b", "c")
+    worker, jobs = project.start("--processes=1"), project.client.queue("jobs")
+    project.events("pid", 1)
+    worker.terminate()
+    until(lambda: [each.state for each in jobs.peek()] == ["leased", "ready", "ready"])
+    project.touch("release")
+    assert (worker.wait(HANG_S), project.events("done")) == (0, ["wait"])
+    assert [each.attempts for each in jobs.peek()] == [0, 0]
+
+
 @pytest.mark.verify
 def test_drain_timeout_kills_the_process_and_uses_no_attempt(project):
     """Bogdanp/dramatiq#618: a shutdown counted as the job's failure."""
