@@ -16,7 +16,6 @@ import signal
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -36,13 +35,6 @@ EXIT_POLL_S = 0.2
 """A process's own children may keep its pipe open, so its exit is also polled."""
 START_RETRY_S = 5.0
 """The delay of a message for which no process could be started."""
-
-
-@dataclass(frozen=True, slots=True)
-class PoolSettings:
-    processes: int
-    max_jobs: int | None
-    max_memory_bytes: int | None
 
 
 class _Child:
@@ -81,14 +73,14 @@ class _Child:
 
 
 class Pool:
-    def __init__(self, settings: PoolSettings, setup: Setup, threads: Threads) -> None:
-        self.size = settings.processes
+    def __init__(self, size: int, max_jobs: int | None, setup: Setup, threads: Threads) -> None:
+        self.size = size
         self.start_failure = ""
         """Why the last process could not start, if it could not."""
-        self._settings = settings
+        self._max_jobs = max_jobs
         self._setup = setup
         self._threads = threads
-        self._free = anyio.Semaphore(settings.processes, fast_acquire=True)
+        self._free = anyio.Semaphore(size, fast_acquire=True)
         self._waiting: set[anyio.CancelScope] = set()
         self._is_stopping = False
         self._idle: list[_Child] = []
@@ -123,7 +115,7 @@ class Pool:
             raise
         else:
             child.jobs += 1
-            if self._is_worn(child, done):
+            if child.jobs == self._max_jobs or done.is_too_large:
                 self._tasks.start_soon(self._retire, child)
             else:
                 self._idle.append(child)
@@ -217,13 +209,6 @@ class Pool:
                     await result
             except Exception as error:  # raised again in the handler
                 sent = Failure.of(error)
-
-    def _is_worn(self, child: _Child, done: Done) -> bool:
-        max_jobs = self._settings.max_jobs
-        max_memory_bytes = self._settings.max_memory_bytes
-        if max_jobs is not None and child.jobs >= max_jobs:
-            return True
-        return max_memory_bytes is not None and done.memory_bytes > max_memory_bytes
 
     async def _retire(self, child: _Child) -> None:
         try:

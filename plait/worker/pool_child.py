@@ -51,7 +51,7 @@ def main(pipe: Connection, setup: Setup) -> None:
             pipe.send(Done(failure=Failure.of(error)))
             return
         pipe.send(Done())
-        _serve(pipe, handlers, registry.middleware, setup.connect_arguments)
+        _serve(pipe, handlers, registry.middleware, setup)
         for hook in reversed(_sync(registry.hooks.shutdown)):
             try:
                 _finish(hook.call_sync())
@@ -59,13 +59,8 @@ def main(pipe: Connection, setup: Setup) -> None:
                 logger.exception("Hook %s failed", hook.name)
 
 
-def _serve(
-    pipe: Connection,
-    handlers: Mapping[str, Handler],
-    middleware: Middleware,
-    connect_arguments: Mapping[str, Any] | None,
-) -> None:
-    client = blocking.connect(**connect_arguments or {})  # it connects on first use
+def _serve(pipe: Connection, handlers: Mapping[str, Handler], middleware: Middleware, setup: Setup) -> None:
+    client = blocking.connect(**setup.connect_arguments or {})  # it connects on first use
     pid = os.getpid()
     for work in iter(pipe.recv, None):
         done = _attempt(work, handlers[work.source], middleware, _RemoteMessage(pipe), client)
@@ -74,7 +69,8 @@ def _serve(
         for stream in (sys.stdout, sys.stderr):  # the next attempt may end in a kill
             with suppress(OSError, ValueError):
                 stream.flush()
-        pipe.send(done)
+        is_too_large = setup.max_memory_bytes is not None and _memory_bytes() > setup.max_memory_bytes
+        pipe.send(done._replace(is_too_large=is_too_large))
         del work, done
 
 
@@ -86,11 +82,11 @@ def _attempt(
     try:
         call = handler.bind(_Inputs(attempt, _PooledMessage(message, remote, work.deliveries), client))
         result = handler.check_result(middleware.around_function(attempt, lambda: _finish(call())))
-        return Done(_as_reply(result) if message.reply_to else None, None, _memory_bytes())
+        return Done(_as_reply(result) if message.reply_to else None)
     except BaseException as error:  # a handler's failure must not end the process
         failure = Failure.of(cause_of(error))
         free_variables(error)
-        return Done(None, failure, _memory_bytes())
+        return Done(failure=failure)
 
 
 def _finish(result: Any) -> Any:

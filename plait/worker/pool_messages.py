@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from plait.worker.attempt import NotPicklable, Postpone, Reject
 from plait.worker.failures import application_traceback, summary
@@ -25,10 +25,10 @@ class Setup:
     connect_arguments: Mapping[str, Any] | None
     """For the handlers that take a client."""
     log_level: int
+    max_memory_bytes: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class Work:
+class Work(NamedTuple):
     source: str
     record: tuple[int, int, bytes | None, bytes | None, bytes]
     """The arguments of `Record`."""
@@ -78,11 +78,10 @@ class Failure:
         return error
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(NamedTuple):
     """Ends a process's start or a `Work`."""
 
     result: Any = None
     """Only for a request."""
     failure: Failure | None = None
-    memory_bytes: int = 0
+    is_too_large: bool = False

@@ -137,7 +137,7 @@ class Service:
     def _create_pool(self, plans: list[Plan]) -> Pool | None:
         if not plans:
             return None
-        from plait.worker.pool import Pool, PoolSettings  # multiprocessing takes time to import
+        from plait.worker.pool import Pool  # multiprocessing takes time to import
         from plait.worker.pool_messages import Setup
 
         settings = self._settings
@@ -146,10 +146,9 @@ class Service:
             tuple(str(plan.registration.source) for plan in plans),
             self._connect_arguments() if any(plan.handler.takes_blocking_client for plan in plans) else None,
             logging.getLogger().level,
+            settings.max_process_memory_bytes,
         )
-        size = settings.processes or _usable_cores()
-        limits = PoolSettings(size, settings.max_jobs_per_process, settings.max_process_memory_bytes)
-        return Pool(limits, setup, self._threads)
+        return Pool(settings.processes or _usable_cores(), settings.max_jobs_per_process, setup, self._threads)
 
     def _connect_arguments(self) -> Mapping[str, Any]:
         arguments = self._client._connect_arguments
