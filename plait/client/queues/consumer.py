@@ -103,14 +103,8 @@ class Attachment:
         self.lease_ms = lease_ms
         """The lease duration requested from the broker; never 0."""
         self.options = options or {}
-        self.tracker = LeaseTracker(self._schedule_collect)
-        self.tracker.source = queue
-        self.tracker.subscription = subscription
-        self.tracker.namespace = connection.namespace
-        self.tracker.check_usable = connection.check_usable
-        self.tracker.clock = connection.loop.time
         self.watches = LeaseWatches(connection.loop, connection.timers, lease_ms)
-        self.tracker.on_ends_changed = self.watches.check
+        self.tracker = self._new_tracker()
         self._postponed = PostponedMessages(self.tracker, connection.timers)
         self.error: PlaitError | None = None
         """The error that ended the consumer."""
@@ -155,11 +149,24 @@ class Attachment:
         self.subscribe_request: Request | None = None
         """The request to resend if the shared subscription is auto-deleted before the first CONSUME succeeds."""
         self._backoff = JitteredBackoff(connection.environment.random)
-        connection.listeners[self] = None
-        connection.receivers[self.tag] = self
-        if connection.ready:
+        self._start()
+
+    def _new_tracker(self) -> LeaseTracker:
+        tracker = LeaseTracker(self._schedule_collect)
+        tracker.source = self.queue
+        tracker.subscription = self._subscription
+        tracker.namespace = self.connection.namespace
+        tracker.check_usable = self.connection.check_usable
+        tracker.clock = self.connection.loop.time
+        tracker.on_ends_changed = self.watches.check
+        return tracker
+
+    def _start(self) -> None:
+        self.connection.listeners[self] = None
+        self.connection.receivers[self.tag] = self
+        if self.connection.ready:
             self.on_connect()
-        if auto_extend:
+        if self._auto_extend:
             self._renew_leases()
         self._tick(self._awake_s)
 
