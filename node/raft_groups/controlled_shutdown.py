@@ -81,7 +81,8 @@ class ControlledShutdown:
         self._stopping_peers.pop(node, None)
 
     def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        _logger.info("node is about to end", node=node)
+        if node not in self._stopping_peers:
+            _logger.info("node is about to end", node=node)
         self._stopping_peers[node] = None
         return acknowledged()
 
@@ -105,6 +106,10 @@ class ControlledShutdown:
                     stalled.relative_deadline = HANDOVER_MS / 1_000
         took_ms = (self._clock.monotonic_ns() - started_ns) // NS_PER_MS
         _logger.info("leadership handed over", groups=led_at_start, left=len(self._led_groups()), ms=took_ms)
+        # A slow peer may still forward requests here, and closing the link would leave their outcome unknown. The
+        # first round trip waits until it has caught up. The second lets the refusals of those requests reach it.
+        for _ in range(2):
+            await self._announce()
 
     async def _await_elections(self) -> None:
         """Wait for the campaigns that have begun, so that a leadership which they win is handed over too."""
