@@ -230,7 +230,10 @@ class RpcClient:
             else:
                 if step.node != self.leaders.node_id:
                     self.leaders.on_served(group, step.node)
-                promise.resolve(result)
+                if unknown_outcome is None or request.is_conclusive(result):
+                    promise.resolve(result)
+                else:
+                    promise.reject(unknown_outcome)
                 return
 
     def _known_leader(self, group: int) -> int:

@@ -93,12 +93,16 @@ class Rpc(Struct, Generic[T]):
         """Return the feature level that the request needs. An RPC whose contents may need more overrides this."""
         return self.SINCE
 
-    def for_retry(self, waited_ms: int) -> Self:
+    def for_retry(self, waited_ms: int) -> Rpc[T]:
         """Return the request to send again, which for a long poll has only the rest of its time."""
         long_poll_ms = getattr(self, "max_wait_ms", 0)
         if not long_poll_ms:
             return self
         return replace(self, max_wait_ms=max(0, long_poll_ms - waited_ms))
+
+    def is_conclusive(self, result: T) -> bool:
+        """Return whether a retry's `result` is right even if an earlier attempt took effect unnoticed."""
+        return True
 
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         """Run the request on this node's replica of `group` and put the result into `promise`."""

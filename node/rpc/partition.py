@@ -12,7 +12,9 @@ from typing import Any, Self
 
 from cluster.catalogue.subscriptions import Subscription, subscription_from
 from cluster.model.features import LEVEL_11
-from node.delivery.record_state import CRASHED, Loss
+from node.delivery.history import ACKED, DISCARDED, DROPPED, REQUEUED
+from node.delivery.lease_owners import SHARE_REQUEST
+from node.delivery.record_state import CRASHED, REJECTED, Loss
 from node.delivery.subscription import Settled
 from node.partition.actor import Partition
 from node.partition.counts import count_unread
@@ -30,8 +32,9 @@ from node.rpc.base import (
     rpc,
 )
 from node.rpc.encodings import HEADER, HEADER_NO_RESULT, Header
-from node.state.commands import queues
+from node.state.commands import leases, queues
 from node.state.commands.table import command_level
+from node.structures.ranges import normalize, subtract
 from plait.wire.errors import StorageDamaged, Unavailable
 from plait.wire.native import pending
 from plait.wire.native.frames import decode_plain, encode_plain
@@ -175,9 +178,19 @@ class CommandRpc(MailboxRpc[Any]):
         return cls(decode_plain(bytes(payload)))
 
 
-@rpc(4, HEADER, idempotent=False, traffic=True)
+@rpc(4, HEADER, traffic=True)
 class SettleLeasesRpc(CommandRpc):
-    """Ack, requeue, reject or extend leased records. Not idempotent: a retry reports the leases as lost."""
+    """Ack, requeue, reject or extend leased records.
+
+    A retry is harmless, because it names leases that the first attempt has ended. It must not report them as lost.
+    """
+
+    def for_retry(self, waited_ms: int) -> SettleReceivedRpc:
+        return SettleReceivedRpc(self.command)
+
+    def is_conclusive(self, result: Settled) -> bool:
+        # The history is short, so it may no longer show that the earlier attempt has settled the lost records.
+        return not result.lost or self.command[0] == leases.extend.number
 
     @classmethod
     def encode_response(cls, result: Settled) -> Response:
@@ -188,6 +201,59 @@ class SettleLeasesRpc(CommandRpc):
         records = fields[0]
         lost = [(first, last) for first, last in decode_plain(bytes(payload))]
         return Settled(records, lost)
+
+
+_EVENTS = {
+    leases.ack.number: (ACKED,),
+    leases.extend.number: (),  # an extension does not end the lease
+    leases.return_.number: (REQUEUED,),
+    leases.release.number: (REQUEUED,),
+    leases.reject.number: (REJECTED, DISCARDED + REJECTED),  # dead-lettered, or else discarded
+}
+"""Maps each settle command's number to the events that it can leave in the history.
+
+Events are integers. The event for "discarded because it was rejected" is the sum DISCARDED + REJECTED.
+"""
+
+
+@rpc(112, HEADER, traffic=True)
+class SettleReceivedRpc(SettleLeasesRpc):
+    """Like `SettleLeasesRpc`, but safe to retry. These records are not reported as lost:
+
+    - those that the history shows as settled in the same way, by an earlier attempt
+    - those that were purged while a Kafka share consumer held them
+    - those that retention has removed from a topic
+    """
+
+    def is_conclusive(self, result: Settled) -> bool:
+        return True  # a receipt's holder may repeat a settlement anyway, and then gets the same answer
+
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[Any]) -> None:
+        kind, subscription, items, *_ = self.command
+        if kind not in _EVENTS:  # `kind` is the command's number; any other command's result is left as it is
+            post(replicas, group, Submit(self.command, promise=promise), promise)
+            return
+
+        def on_result(done: Promise[Settled]) -> None:
+            """Remove from the lost leases those that an earlier attempt has settled, or whose records are gone."""
+            partition = replicas.partition_of(group)
+            shared = partition.state.shared.get(subscription) if partition is not None else None
+            if done.value is None or not done.value.lost:  # the command failed, or no lease was lost
+                promise.complete_from(done)
+                return
+            if partition is None or shared is None:  # deleted meanwhile, so there is no history to check
+                promise.complete_from(done)
+                return
+            lease_ids = {lease_id for lease_id, *_ in items}
+            # The three cases of the class's docstring, in order. `without_trimmed` handles the last.
+            gone = shared.history.ranges_of(_EVENTS[kind], lease_ids)
+            gone += shared.history.ranges_of((DROPPED,), lease_ids, SHARE_REQUEST)  # purged from a share consumer
+            settled = done.value._replace(lost=subtract(done.value.lost, normalize(gone)))
+            promise.resolve(leases.without_trimmed(partition.state, subscription, settled))
+
+        message = Submit(self.command)
+        message.promise.then(on_result)
+        post(replicas, group, message, message.promise)
 
 
 @rpc(5, HEADER_NO_RESULT)

@@ -47,8 +47,8 @@ from node.partition.consuming.pull_receive import LeaseTimes, ReceiveResult, sin
 from node.raft_groups.transient_errors import is_transient
 from node.routing.consumer_proxy import ConsumerRouter
 from node.routing.rpc_client import RpcClient
-from node.rpc.partition import SettleLeasesRpc
-from node.rpc.receive import CancelReceiveRpc, ReceiveRpc, SettleReceivedRpc
+from node.rpc.partition import SettleLeasesRpc, SettleReceivedRpc
+from node.rpc.receive import CancelReceiveRpc, ReceiveRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError
 from replication.runtime.actor import ActorScheduler
 from replication.runtime.environment import NS_PER_MS, Clock
