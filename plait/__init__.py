@@ -83,6 +83,7 @@ if TYPE_CHECKING:
     from plait.worker.attempt import Postpone as Postpone
     from plait.worker.attempt import ProcessFailed as ProcessFailed
     from plait.worker.attempt import Reject as Reject
+    from plait.worker.attempt import Stopped as Stopped
     from plait.worker.attempt import TimeLimitExceeded as TimeLimitExceeded
     from plait.worker.hooks import HandlerFailure as HandlerFailure
 
@@ -142,7 +143,7 @@ _EXPORTS = {
     "plait.wire.filters": ("Filter",),
     "plait.client.queues.replies": ("RequestFailed",),
     "plait.worker.app": ("Worker",),
-    "plait.worker.attempt": ("Attempt", "Postpone", "ProcessFailed", "Reject", "TimeLimitExceeded"),
+    "plait.worker.attempt": ("Attempt", "Postpone", "ProcessFailed", "Reject", "Stopped", "TimeLimitExceeded"),
     "plait.worker.hooks": ("HandlerFailure",),
 }
 _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}

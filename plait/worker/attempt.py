@@ -35,6 +35,11 @@ class Attempt:
         """Whether the time limit has passed, the lease is lost, or the drain timeout has ended."""
         return self.stop_reason is not None
 
+    def raise_if_stopped(self) -> None:
+        """Raise `Stopped` if the handler should stop, which also rolls back the `with` blocks around the call."""
+        if self.stop_reason is not None:
+            raise Stopped(self.stop_reason)
+
     def wait_for_stop(self, timeout_s: Duration) -> bool:
         """Block for `timeout_s` seconds, or until the handler should stop. Return whether it should."""
         return self._stopped.wait(seconds(timeout_s))
@@ -55,6 +60,10 @@ class Postpone(Exception):
         """Raises SettingInvalid."""
         self.delay_s = check_seconds("delay_s", delay_s)
         super().__init__(self.delay_s)
+
+
+class Stopped(Exception):
+    """Ends a handler that was told to stop. Its text is the attempt's `stop_reason`."""
 
 
 class TimeLimitExceeded(Exception):

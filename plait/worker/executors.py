@@ -1,13 +1,14 @@
 """Where an attempt runs: on the event loop, in a thread, or in a process of the pool.
 
 An executor calls `Job.begin` just before the handler runs. If it is cancelled, it stops the handler where it can:
-a coroutine is cancelled, and a process is killed. A thread goes on, as `Job.thread` shows.
+a coroutine is cancelled, and a process is killed. A thread goes on, as `Job.calls` shows.
 """
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -15,12 +16,13 @@ from typing import Any
 from plait import blocking
 from plait.client.client import Client
 from plait.worker.attempt import Attempt
+from plait.worker.calls import Call
 from plait.worker.django_connections import uses_django, with_own_connections
 from plait.worker.handler import Handler
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.messages import HandlerMessage
 from plait.worker.middleware import Middleware
-from plait.worker.threads import ThreadCall, Threads
+from plait.worker.threads import Threads
 
 
 @dataclass(slots=True)
@@ -32,7 +34,8 @@ class Job:
     async_client: Client
     portal: LoopPortal
     begin: Callable[[], None]
-    thread: ThreadCall | None = None
+    off_the_clock: Callable[[], AbstractContextManager[None]]
+    calls: list[Call]
 
     def message(self) -> HandlerMessage:
         return self.leased
@@ -55,18 +58,19 @@ async def run_here(handler: Handler, middleware: Middleware, threads: Threads, j
     """Run an async handler on the event loop, and a sync one in a thread."""
     call = handler.bind(job)
     job.begin()
+
+    def in_thread(function: Callable[[], Any]) -> Awaitable[Any]:
+        job.calls.append(threads.start(function))
+        return job.calls[-1].result()
+
     if not handler.wraps_async:
-        job.thread = threads.start(partial(middleware.around_function, job.attempt, call))
-        result = await job.thread.result()
+        result = await in_thread(partial(middleware.around_function, job.attempt, call))
         if inspect.isawaitable(result):
             result = await _with_connections(partial(awaited, result))
         return handler.check_result(result)
 
     async def run() -> Any:
-        if handler.is_async:
-            return await awaited(call())
-        job.thread = threads.start(call)  # its sync decorator may block
-        return await awaited(await job.thread.result())
+        return await awaited(call() if handler.is_async else await in_thread(call))  # a sync decorator may block
 
     return handler.check_result(await _with_connections(partial(middleware.around_coroutine, job.attempt, run)))
 

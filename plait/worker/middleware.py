@@ -36,19 +36,39 @@ class Middleware:
             )
 
     def around_execution(self, attempt: Attempt, call: AsyncCall) -> Awaitable[Any]:
+        if self._async:
+            call = partial(_await_unless_stopped, attempt, call)
         for manager in reversed(self._async):
             call = partial(_inside_async, manager(attempt), call)
         return call()
 
     def around_coroutine(self, attempt: Attempt, call: AsyncCall) -> Awaitable[Any]:
+        call = partial(_await_unless_stopped, attempt, call)
         for manager in reversed(self._sync):
             call = partial(_await_inside, manager(attempt), call)
         return call()
 
     def around_function(self, attempt: Attempt, call: Callable[[], Any]) -> Any:
+        call = partial(_unless_stopped, attempt, call)
         for manager in reversed(self._sync):
             call = partial(_inside, manager(attempt), call)
         return _inside(renewed_connections(), call) if uses_django() else call()
+
+
+# A handler that returns because it was told to stop has not succeeded, so middleware must not commit its work.
+
+
+def _unless_stopped(attempt: Attempt, call: Callable[[], Any]) -> Any:
+    result = call()
+    attempt.raise_if_stopped()
+    return result
+
+
+async def _await_unless_stopped(attempt: Attempt, call: AsyncCall) -> Any:
+    attempt.raise_if_stopped()  # middleware may have swallowed the cancellation
+    result = await call()
+    attempt.raise_if_stopped()
+    return result
 
 
 # These raise an exception again if the middleware has suppressed it, which would acknowledge a failed message.

@@ -106,7 +106,8 @@ class Pool:
 
     async def run(self, job: Job) -> Any:
         """The executor of the handlers in the pool."""
-        child = await self._acquire()
+        with job.off_the_clock():
+            child = await self._acquire()
         try:
             job.begin()
             done = await self._converse(child, job)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -24,6 +24,7 @@ from plait.client.queues.replies import error_reply
 from plait.wire.errors import BadRequest, RecordTooLarge
 from plait.wire.headers.dead_letters import shorten_error
 from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject, TimeLimitExceeded
+from plait.worker.calls import Call
 from plait.worker.decode_grace import DecodeGrace
 from plait.worker.executors import Executor, Job
 from plait.worker.failures import application_traceback, cause_of, free_variables, is_interruption, summary
@@ -37,10 +38,7 @@ from plait.worker.middleware import Middleware
 from plait.worker.options import Policy
 from plait.worker.sources import QueueSource, Source
 from plait.worker.stopper import Stopper
-from plait.worker.threads import ThreadCall, Threads
-
-THREAD_STOP_S = 1.0
-"""How long a thread that was told to stop gets before its message is retried."""
+from plait.worker.threads import Threads
 
 
 @dataclass(slots=True)
@@ -52,7 +50,9 @@ class Run:
     tasks: TaskGroup
     number: int = 1
     """The number of the attempt."""
-    thread: ThreadCall | None = None
+    calls: list[Call] = field(default_factory=list)
+    """The threads and the task that the attempt has started."""
+    began_s: float | None = None
     waited_s: float | None = None
     """From when the message was due until its first attempt began."""
 
@@ -127,8 +127,9 @@ class Processor:
             await self._report(run, Reject(text), will_retry=False)
             return await self._give_up(message, text)
         attempt = Attempt(self.name, self._source_name, self._read_only(message), run.number)
+        stopper = Stopper(attempt, run.calls)
         try:
-            result = await self._call(run, attempt)
+            result = await self._call(run, attempt, stopper)
         except BaseException as error:  # a handler's failure must not stop the worker
             if is_interruption(error, self._runs_on_loop):
                 attempt._stop("shutdown")
@@ -139,7 +140,7 @@ class Processor:
             finally:
                 free_variables(error)
         if attempt.should_stop:
-            return await self._on_stopped(run, attempt)
+            return await self._on_stopped(run, attempt, stopper)
         if message.refusal is not None:
             return await self._on_refusal(run, message.refusal)
         if message.was_aborted and message.is_unsettled:
@@ -147,26 +148,23 @@ class Processor:
             return "retried"
         return await self._on_success(run, result)
 
-    async def _call(self, run: Run, attempt: Attempt) -> Any:
-        stopper = Stopper(attempt)
-        begin = partial(self._begin, run, stopper)
-        job = Job(attempt, run.message, self.client, self._around.portal, begin)
+    async def _call(self, run: Run, attempt: Attempt, stopper: Stopper) -> Any:
+        begin = partial(self._begin, run)
+        job = Job(attempt, run.message, self.client, self._around.portal, begin, stopper.off_the_clock, run.calls)
+        execute = partial(self._middleware.around_execution, attempt, partial(self._executor, job))
         stop_watching = run.consumer.watch_lease(run.message, partial(stopper.stop, "lease lost"))
         try:
-            return await stopper.run(
-                partial(self._middleware.around_execution, attempt, partial(self._executor, job))
-            )
+            return await stopper.run(execute, run.tasks, self._policy.timeout_s)
         finally:
             stop_watching()
-            run.thread = job.thread
-            if self._metrics is not None and stopper.began_s is not None:
+            if self._metrics is not None and run.began_s is not None:
                 self._metrics.running.dec()
-                self._metrics.duration.observe(time.monotonic() - stopper.began_s)
+                self._metrics.duration.observe(time.monotonic() - run.began_s)
 
-    def _begin(self, run: Run, stopper: Stopper) -> None:
-        stopper.begin(run.tasks, self._policy.timeout_s)
+    def _begin(self, run: Run) -> None:
         if self._metrics is None:
             return
+        run.began_s = time.monotonic()
         self._metrics.running.inc()
         if run.number == 1:
             message = run.message
@@ -196,15 +194,12 @@ class Processor:
         await self.client._replies.reply(run.message, error_reply(shorten_error(refusal.error)))
         return "dead"
 
-    async def _on_stopped(self, run: Run, attempt: Attempt) -> Outcome:
-        if run.thread is not None:
-            with anyio.move_on_after(THREAD_STOP_S):
-                await run.thread.ended.wait()
-            if not run.thread.ended.is_set():
-                logger.error(
-                    "%s cannot be stopped on %s (%s), and keeps its slot. To have it killed, run it in a process.",
-                    *(self.name, self.describe(run.message), attempt.stop_reason),
-                )
+    async def _on_stopped(self, run: Run, attempt: Attempt, stopper: Stopper) -> Outcome:
+        if not await stopper.has_ended():
+            logger.error(
+                "%s cannot be stopped on %s (%s), and keeps its slot. To have it killed, run it in a process.",
+                *(self.name, self.describe(run.message), attempt.stop_reason),
+            )
         if attempt.stop_reason == "time limit":
             return await self._on_failure(run, TimeLimitExceeded(f"it ran for over {self._policy.timeout_s:g} s"))
         logger.warning("The lease of %s was lost, so %s was stopped", self.describe(run.message), self.name)

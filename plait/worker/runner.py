@@ -135,7 +135,7 @@ class Runner:
             message.nack_soon(self.processor.backoff_s)
         finally:
             run.consumer.release_soon(message)  # if cancelled before settling: not the message's failure
-            self.slots.give_back(message, run.thread)
+            self.slots.give_back(message, run.calls)
 
     async def _run_once_here(self, run: Run) -> None:
         """Postpone a message whose earlier attempt still runs in this worker."""

@@ -128,7 +128,7 @@ class Service:
         for runner in self._runners:
             name = runner.processor.name
             for since_s in list(runner.slots.stuck_since_s.values()):
-                health.not_live.append(f"a thread of {name} has been stuck for {now_s - since_s:.0f} s")
+                health.not_live.append(f"an attempt of {name} has been stuck for {now_s - since_s:.0f} s")
             consumer = runner.slots.consumer
             if consumer is None or consumer._attachment is None or not consumer._attachment.confirmed:
                 health.not_ready.append(f"{name} is not consuming {runner.processor.source}")

@@ -1,7 +1,7 @@
 """A handler's slots, of which it has `concurrency`.
 
-Rule: a message takes a slot before its handler runs, and frees it once it is settled and its thread has ended. So
-a thread that cannot be stopped keeps its slot, and the handler never runs more often at once than it may.
+Rule: a message takes a slot before its handler runs, and frees it once it is settled and its code has ended. So
+code that cannot be stopped keeps its slot, and the handler never runs more often at once than it may.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import anyio
 
 from plait.client.messages.types import Received
 from plait.client.queues.consumer import Consumer
-from plait.worker.threads import ThreadCall
+from plait.worker.calls import Call
 
 Position = tuple[int, int]
 """A message's (partition, offset)."""
@@ -25,7 +25,7 @@ class Slots:
         self.running = 0
         """The messages that have a slot and are not settled yet."""
         self.stuck_since_s: dict[Position, float] = {}
-        """The messages whose threads go on after they were told to stop, with the monotonic time of that."""
+        """The messages whose code goes on after it was told to stop, with the monotonic time of that."""
         self.consumer: Consumer | None = None
         self._free = anyio.Semaphore(count, fast_acquire=True)
         self._is_isolating = False
@@ -48,16 +48,9 @@ class Slots:
         if self.stuck_since_s:
             self._update_flow()
 
-    def give_back(self, message: Received, thread: ThreadCall | None) -> None:
+    def give_back(self, message: Received, calls: list[Call]) -> None:
         self.running -= 1
-        if thread is None or thread.ended.is_set():
-            self._free.release()
-        else:
-            position = message.partition, message.offset
-            self.stuck_since_s[position] = time.monotonic()
-            thread.on_end = partial(self._on_thread_end, position)
-        if self.stuck_since_s:
-            self._update_flow()
+        self._free_after((message.partition, message.offset), calls)
 
     def set_isolating(self, is_isolating: bool) -> None:
         self._is_isolating = is_isolating
@@ -67,13 +60,20 @@ class Slots:
         if self.consumer is not None:
             await self.consumer.flush()
 
-    def _on_thread_end(self, position: Position) -> None:
-        del self.stuck_since_s[position]
-        self._free.release()
+    def _free_after(self, position: Position, calls: list[Call]) -> None:
+        for call in calls:
+            if not call.ended.is_set():
+                self.stuck_since_s.setdefault(position, time.monotonic())
+                call.on_end = partial(self._free_after, position, calls)
+                break
+        else:
+            if calls:  # a delivery without any may repeat a stuck message
+                self.stuck_since_s.pop(position, None)
+            self._free.release()
         self._update_flow()
 
     def _update_flow(self) -> None:
-        """The broker knows nothing of stuck threads, and would deliver messages for their slots."""
+        """The broker knows nothing of stuck code, and would deliver messages for their slots."""
         stuck = len(self.stuck_since_s)
         should_pause = self._is_isolating or (stuck > 0 and stuck + self.running >= self.count)
         if self.consumer is None or should_pause == self._is_paused:

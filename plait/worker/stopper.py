@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import anyio
@@ -12,44 +13,61 @@ from anyio.abc import TaskGroup
 
 from plait.client.runtime.event_loop import on_asyncio
 from plait.worker.attempt import Attempt, StopReason
+from plait.worker.calls import Call
+from plait.worker.failures import is_interruption
 
 CLEANUP_S = 5.0
 """How long a cancelled asyncio handler may still await, for example to roll back. Then each await is cancelled."""
+STUCK_S = 1.0
+"""How long a thread, or a coroutine after its cleanup, gets to end before its message is retried."""
 
 
 class Stopper:
-    __slots__ = ("_asyncio_timeout", "_attempt", "_scope", "_timer", "began_s")
+    __slots__ = ("_asyncio_timeout", "_attempt", "_calls", "_scope", "_timer")
 
-    def __init__(self, attempt: Attempt) -> None:
-        self.began_s: float | None = None
+    def __init__(self, attempt: Attempt, calls: list[Call]) -> None:
+        """`calls` has the attempt's threads. Its task, if it has one, is added."""
         self._attempt = attempt
+        self._calls = calls
         self._scope = anyio.CancelScope()
-        self._asyncio_timeout = asyncio.Timeout(None) if on_asyncio() else None
+        self._asyncio_timeout: asyncio.Timeout | None = None
         self._timer: anyio.CancelScope | None = None
 
-    async def run(self, call: Callable[[], Awaitable[Any]]) -> Any:
+    async def run(self, function: Callable[[], Awaitable[Any]], tasks: TaskGroup, timeout_s: float | None) -> Any:
         """After `stop`, neither the result nor the exception means anything."""
-        try:
-            with self._scope:
-                if self._asyncio_timeout is None:
-                    return await call()
-                async with self._asyncio_timeout:
-                    return await call()
-        finally:
-            if self._timer is not None:
-                self._timer.cancel()
+        if timeout_s is None:
+            return await self._run_stoppably(function)
+        call = Call()  # in a task of its own, because a coroutine can shield itself from being cancelled
+        self._calls.append(call)
+        tasks.start_soon(self._run_call, function, call)
+        with anyio.move_on_after(timeout_s) as self._timer:
+            await call.ended.wait()
+        if not call.ended.is_set():  # it may have blocked the event loop, and then returned
+            self.stop("time limit")
+            with anyio.move_on_after(CLEANUP_S):
+                await call.ended.wait()
+        return await call.result() if call.ended.is_set() else None
 
-    def begin(self, tasks: TaskGroup, timeout_s: float | None) -> None:
-        self.began_s = time.monotonic()
-        if timeout_s is not None:
-            # Unlike a deadline, a task does not fail a handler that has blocked the event loop and then returned.
-            self._timer = anyio.CancelScope()
-            tasks.start_soon(self._stop_at, self._timer, anyio.current_time() + timeout_s)
+    @contextmanager
+    def off_the_clock(self) -> Iterator[None]:
+        """Leave the block out of the time limit."""
+        timer = self._timer
+        if timer is None:
+            yield
+            return
+        left_s = timer.deadline - anyio.current_time()
+        timer.deadline = math.inf
+        try:
+            yield
+        finally:
+            timer.deadline = anyio.current_time() + left_s
 
     def stop(self, reason: StopReason) -> None:
         if self._attempt.should_stop:
             return
         self._attempt._stop(reason)
+        if self._timer is not None:
+            self._timer.cancel()
         if self._asyncio_timeout is None:
             self._scope.cancel()
         else:  # asyncio's libraries expect one cancellation, and leak connections if their cleanup gets another
@@ -57,8 +75,31 @@ class Stopper:
             self._asyncio_timeout.reschedule(now_s)
             self._scope.deadline = now_s + CLEANUP_S
 
-    async def _stop_at(self, timer: anyio.CancelScope, deadline_s: float) -> None:
-        with timer:
-            await anyio.sleep_until(deadline_s)
-            if not timer.cancel_called:
-                self.stop("time limit")
+    async def has_ended(self) -> bool:
+        """Wait briefly for the threads and the task of a stopped attempt."""
+        with anyio.move_on_after(STUCK_S):
+            for call in self._calls:
+                await call.ended.wait()
+        return all(call.ended.is_set() for call in self._calls)
+
+    async def _run_call(self, function: Callable[[], Awaitable[Any]], call: Call) -> None:
+        try:
+            call.value = await self._run_stoppably(function)
+        except BaseException as error:  # raised again in the calling task
+            call.error = error
+            if is_interruption(error, is_on_event_loop=False):
+                raise
+        finally:
+            call.end()
+
+    async def _run_stoppably(self, function: Callable[[], Awaitable[Any]]) -> Any:
+        if self._attempt.should_stop:
+            return None
+        with self._scope:
+            if not on_asyncio():
+                return await function()
+            try:
+                async with asyncio.timeout(None) as self._asyncio_timeout:
+                    return await function()
+            finally:
+                self._asyncio_timeout = None

@@ -3,10 +3,11 @@
 import contextvars
 import threading
 
+import anyio
 import pytest
 
 import plait
-from tests.integration.worker.serving import FAST, dead_letter, serving, until
+from tests.integration.worker.serving import FAST, HANG_S, dead_letter, serving, until
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -125,3 +126,40 @@ async def test_middleware_that_only_logs_an_exception_does_not_lose_the_message(
 def test_unusable_middleware_is_refused(middleware):
     with pytest.raises(plait.SettingInvalid, match="takes the attempt and has one `yield`"):
         plait.Worker().middleware(middleware)
+
+
+async def test_middleware_does_not_commit_the_work_of_a_handler_that_returns_when_told_to_stop(client):
+    app, endings = plait.Worker(), []
+
+    @app.middleware
+    def transaction(attempt):
+        try:
+            yield
+        except plait.Stopped as error:
+            endings.append(f"rollback: {error}")
+        else:
+            endings.append("commit")
+
+    @app.queue("jobs", timeout_s=0.05, max_attempts=1)
+    def handle(attempt: plait.Attempt):
+        attempt.wait_for_stop(HANG_S)
+
+    await (await client.queue("jobs")).publish(b"one")
+    async with serving(app, client):
+        await until(lambda: endings)
+    assert endings == ["rollback: time limit"]
+
+
+async def test_time_limit_covers_async_middleware(client):
+    app, done = plait.Worker(), []
+
+    @app.middleware
+    async def wait_for_a_lock(attempt):
+        await anyio.sleep_forever()
+        yield
+
+    app.queue("jobs", timeout_s=0.01, max_attempts=1)(done.append)
+    await (await client.queue("jobs")).publish(b"one")
+    async with serving(app, client):
+        assert "TimeLimitExceeded" in (await dead_letter(client, "jobs.dead")).dead_letter_error
+    assert not done

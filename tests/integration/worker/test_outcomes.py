@@ -53,7 +53,7 @@ def test_dead_letter_names_the_cause_of_any_failure(plait_broker, backend):
     def in_thread(text: str):
         raise causes[text]()
 
-    @app.queue("loop", max_attempts=1)
+    @app.queue("loop", max_attempts=1, timeout_s=HANG_S)
     async def on_loop(text: str):
         raise causes[text]()
 
@@ -185,16 +185,21 @@ async def test_thread_that_fails_after_its_time_limit_leaves_the_worker_whole(cl
         await until(lambda: done)
 
 
-async def test_stuck_thread_keeps_its_slot_and_leaves_the_messages_to_others(client, monkeypatch):
-    monkeypatch.setattr("plait.worker.processor.THREAD_STOP_S", 0.01)
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_stuck_handler_keeps_its_slot_and_leaves_the_messages_to_others(client, monkeypatch, is_async):
+    monkeypatch.setattr("plait.worker.stopper.CLEANUP_S", 0.01)
+    monkeypatch.setattr("plait.worker.stopper.STUCK_S", 0.01)
     jobs, stuck, other = await client.queue("jobs"), plait.Worker(), plait.Worker()
     release, started, done = threading.Event(), [], []
 
-    @stuck.queue("jobs", timeout_s=0.05, **FAST)
     def block(text: str):
         started.append(text)
         release.wait(HANG_S)
 
+    async def await_thread(text: str):
+        await anyio.to_thread.run_sync(block, text)  # which cannot be cancelled
+
+    stuck.queue("jobs", timeout_s=0.1, **FAST)(await_thread if is_async else block)
     other.queue("jobs")(done.append)
     await jobs.publish_many(["a", "b"])
     async with serving(stuck, client):
@@ -262,8 +267,8 @@ async def test_payload_that_an_old_worker_cannot_decode_waits_for_the_new_one(cl
     assert "to a newer worker" in caplog.text
 
 
-@BACKENDS
-def test_attempts_free_their_arguments_and_variables_without_the_garbage_collector(plait_broker, backend, caplog):
+@pytest.mark.parametrize(("backend", "timeout_s"), [("asyncio", None), ("asyncio", 60), ("trio", 60)])
+def test_attempts_free_their_variables_without_the_garbage_collector(plait_broker, backend, timeout_s, caplog):
     """Bogdanp/dramatiq#351, #557 and #802: exceptions and arguments stayed in memory."""
     app, references = plait.Worker(), []
 
@@ -282,8 +287,8 @@ def test_attempts_free_their_arguments_and_variables_without_the_garbage_collect
     async def on_loop(job: Job):
         in_thread(job)
 
-    app.queue("thread", max_attempts=1)(in_thread)
-    app.queue("loop", max_attempts=1)(on_loop)
+    app.queue("thread", max_attempts=1, timeout_s=timeout_s)(in_thread)
+    app.queue("loop", max_attempts=1, timeout_s=timeout_s)(on_loop)
 
     async def scenario(client):
         for name in "thread", "loop":

@@ -1,0 +1,37 @@
+"""The outcome of code that runs in another thread or task."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import anyio
+
+
+class Call:
+    """The code keeps running if the task that waits for it is cancelled."""
+
+    __slots__ = ("ended", "error", "on_end", "value")
+
+    def __init__(self) -> None:
+        self.ended = anyio.Event()
+        self.on_end: Callable[[], None] | None = None
+        self.value: Any = None
+        self.error: BaseException | None = None
+
+    def end(self) -> None:
+        """Call this on the event loop."""
+        self.ended.set()
+        if self.on_end is not None:
+            self.on_end()
+
+    async def result(self) -> Any:
+        """Return the code's result or raise its exception."""
+        if not self.ended.is_set():
+            await self.ended.wait()
+        if self.error is None:
+            return self.value
+        try:
+            raise self.error
+        finally:
+            self.error = None  # its traceback refers to this object
