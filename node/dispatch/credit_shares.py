@@ -22,6 +22,12 @@ BLOCKED_MS = 100
 That happens while a suspect is isolated, for example. Two such partitions would otherwise pass credit back and
 forth without a pause.
 """
+LARGE_SHARE_RECORDS = 8
+BURST_MS = 50
+"""How long records wait for a share of at least LARGE_SHARE_RECORDS before the partition asks for more.
+
+The consumer has work meanwhile, and its acks usually clear a burst for less than it costs to move credit.
+"""
 
 
 class ShareChange(NamedTuple):
@@ -58,12 +64,22 @@ class Share(Struct):
     """Whether this turn left records that the consumer may take."""
     was_served: bool = False
     """Whether this turn assigned records to the consumer."""
-    blocked_until_ms: int = 0
+    ask_at_ms: int | None = None
+    """When to ask for credit, if records wait until then."""
+    _blocked_until_ms: int = 0
     _reported: ShareReport | None = None
 
-    def end_turn(self, now_ms: int, limit: int, used: int, is_ranked: bool) -> int | None:
-        """Report what has changed. Return the log time at which another turn is needed, if any."""
-        retry_ms = self._update_request(now_ms, has_credit=used < limit)
+    def end_turn(self, now_ms: int, limit: int, used: int, is_ranked: bool) -> None:
+        """Report what has changed. Another turn is needed at `ask_at_ms`."""
+        if self.was_served:
+            self._blocked_until_ms = 0
+        if used < limit:
+            self._end_request(now_ms)
+        elif not self.has_waiting_records:
+            self.ask_at_ms = None
+        elif not self.wants_credit:
+            # Consumers of lower priority may be waiting for the answer.
+            self._request(now_ms, may_wait=limit >= LARGE_SHARE_RECORDS and not is_ranked)
         self.has_waiting_records = False
         self.was_served = False
         awaits_answer = self.wants_credit and is_ranked and not self.is_pool_empty
@@ -72,21 +88,20 @@ class Share(Struct):
         if state != self._reported:
             self._reported = state
             self.report(state._replace(used=used))
-        return retry_ms
 
-    def _update_request(self, now_ms: int, has_credit: bool) -> int | None:
-        if self.was_served:
-            self.blocked_until_ms = 0
-        if not has_credit:
-            if self.has_waiting_records and now_ms < self.blocked_until_ms:
-                return self.blocked_until_ms
-            if self.has_waiting_records:
-                self.wants_credit = True
-            return None
+    def _request(self, now_ms: int, *, may_wait: bool) -> None:
+        if self.ask_at_ms is None:
+            earliest_ms = now_ms + BURST_MS if may_wait else now_ms
+            self.ask_at_ms = max(earliest_ms, self._blocked_until_ms)
+        if now_ms >= self.ask_at_ms:
+            self.wants_credit = True
+            self.ask_at_ms = None
+
+    def _end_request(self, now_ms: int) -> None:
+        self.ask_at_ms = None
         if self.has_waiting_records and self.was_served:  # a turn's work is limited, so the next one continues
-            return None
+            return
         if self.has_waiting_records:
-            self.blocked_until_ms = now_ms + BLOCKED_MS
+            self._blocked_until_ms = now_ms + BLOCKED_MS
         self.wants_credit = False
         self.is_pool_empty = False
-        return None

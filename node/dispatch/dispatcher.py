@@ -169,7 +169,7 @@ class Dispatcher:
         """The leader's current time, set before each call of `choose`."""
         self.retry_ms: int | None = None
         """When to call `choose` again, if deliveries wait for room in a window, a scan of tenants, a download
-        from the archive, or the isolation of a suspected poison message.
+        from the archive or the isolation of a suspected poison message, or if a share is about to ask for credit.
         """
         self.delivered_records = 0
         self.redelivered_records = 0
@@ -280,10 +280,10 @@ class Dispatcher:
                 continue
             pool = self._pools[consumer.subscription]
             used = consumer.prefetch - self._credit(pool, consumer)
-            retry_ms = share.end_turn(self.now_ms, consumer.prefetch, used, pool.ranked)
-            if retry_ms is not None:
-                self.retry_ms = min(self.retry_ms or retry_ms, retry_ms)
-            if used <= consumer.prefetch and not share.wants_credit:  # an ack changes nothing that is reported
+            share.end_turn(self.now_ms, consumer.prefetch, used, pool.ranked)
+            if share.ask_at_ms is not None:
+                self.retry_ms = min(self.retry_ms or share.ask_at_ms, share.ask_at_ms)
+            elif used <= consumer.prefetch and not share.wants_credit:  # an ack changes nothing that is reported
                 del self.watched[name]
 
     def has_reservations(self, consumer_id: str) -> bool:

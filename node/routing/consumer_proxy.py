@@ -194,6 +194,7 @@ class ConsumerProxy:
             self.resend_share()
 
     def change_share(self, change: ShareChange) -> None:
+        """A remote leader gets the change only after `send_share`, so that several can share a request."""
         self.prefetch = change.limit
         if self._local is not None:
             self._local.change_share(change, self.on_report)
@@ -202,11 +203,16 @@ class ConsumerProxy:
                 partition.dispatcher.watch(self._local)
                 partition.post(Poll(), always=True)
         elif self.session is not None:
-            self.session.change_share(self.number, change)
+            self.session.share_changes[self.number] = change
+
+    def send_share(self) -> None:
+        if self.session is not None:
+            self.session.send_shares()
 
     def resend_share(self) -> None:
         if self.share is not None:
             self.change_share(ShareChange(self.share.serial, self.share.limit))
+            self.send_share()
 
     def on_report(self, report: ShareReport) -> None:
         if self._pool is not None and self.share is not None:
@@ -426,7 +432,7 @@ class _Session:
         """Puts the delivery frames back into the order in which the leader sent them."""
         self.stream.begin((number, 0))  # a stream's id is (session, stream number), and a session has only one
         self._peers = peers
-        self._share_changes: dict[int, ShareChange] = {}  # by consumer number, those that are not sent yet
+        self.share_changes: dict[int, ShareChange] = {}  # by consumer number, those that are not sent yet
         self._share_requests = 0
         # The leader answers this request only when the session ends.
         peers.call(node, CHANNEL, OpenSession(number).to_head(), timeout_ms=FOREVER_MS).then(self._on_closed)
@@ -463,14 +469,10 @@ class _Session:
     def set_prefetch(self, number: int, prefetch: int) -> None:
         self._call(SetPrefetch(self.number, number, prefetch))
 
-    def change_share(self, number: int, change: ShareChange) -> None:
-        self._share_changes[number] = change
-        self._send_shares()
-
-    def _send_shares(self) -> None:
-        while self._share_changes and self._share_requests < SHARE_REQUESTS_MAX and not self.closed:
-            numbers = list(islice(self._share_changes, SHARE_ROWS_MAX))
-            rows = [[number, *self._share_changes.pop(number)] for number in numbers]
+    def send_shares(self) -> None:
+        while self.share_changes and self._share_requests < SHARE_REQUESTS_MAX and not self.closed:
+            numbers = list(islice(self.share_changes, SHARE_ROWS_MAX))
+            rows = [[number, *self.share_changes.pop(number)] for number in numbers]
             self._share_requests += 1
             self._call(ChangeShares(self.number, rows)).then(partial(self._on_shares_sent, numbers))
 
@@ -479,7 +481,7 @@ class _Session:
         if done.error is not None:  # an overloaded link refuses a request, and the session goes on
             for consumer in filter(None, map(self.consumers.get, numbers)):
                 consumer.call_later(RETRY_MS, consumer.resend_share)
-        self._send_shares()
+        self.send_shares()
 
     def _call(self, request: Message) -> Promise[ReceivedResponse]:
         return self._peers.call(self.node, CHANNEL, request.to_head(), timeout_ms=RPC_TIMEOUT_MS)

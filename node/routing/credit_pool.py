@@ -36,6 +36,8 @@ class ShareHolder(Protocol):
 
     def change_share(self, change: ShareChange) -> None: ...
 
+    def send_share(self) -> None: ...
+
 
 class Link(Enum):
     """How a share's consumer is connected to the partition's leader."""
@@ -148,6 +150,7 @@ class CreditPool(Actor):
             if may_be_unused and share not in self._waiting:
                 may_get_more = True
         targets = self._contended_targets() if self._waiting else self._resting_targets()
+        changed = []
         for share, target in targets.items():
             if not share.is_confirmed:
                 continue
@@ -160,6 +163,9 @@ class CreditPool(Actor):
             is_refused = share.awaits_answer and not is_granted and not may_get_more
             if limit != share.limit or is_refused:
                 self._change(share, limit, is_pool_empty=is_refused)
+                changed.append(share)
+        for share in changed:
+            share.holder.send_share()
 
     def _change(self, share: PooledShare, limit: int, *, is_pool_empty: bool = False) -> None:
         share.limit = limit
