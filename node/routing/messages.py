@@ -109,6 +109,11 @@ class AttachConsumer(Message):
     share_serial: int = 0
     """Above 0, `prefetch` is a share of a credit pool, and this is its `ShareChange.serial`."""
 
+    def to_head(self) -> list[Any]:
+        """Without a share, the head is that of release 0.5."""
+        head = super().to_head()
+        return head if self.share_serial else head[:-1]
+
 
 class ConsumerAttached(Message):
     IGNORES_EXTRA = True

@@ -36,7 +36,7 @@ async def ack_all(messages: list[plait.Leased]) -> None:
 
 
 @pytest.mark.parametrize("kind", ["durable", "soft", "shared"])
-@pytest.mark.parametrize(("prefetch", "filled"), [(1, range(4)), (7, range(4)), (1, [3]), (7, [2])])
+@pytest.mark.parametrize(("prefetch", "filled"), [(1, range(4)), (7, range(4)), (1, [3]), (7, [2]), (33, [1])])
 @in_virtual_time
 async def test_a_consumer_holds_exactly_its_prefetch(plait_broker, kind, prefetch, filled):
     """Also apache/pulsar#21593, in which a receiver queue of 1 holds a message of each partition."""

@@ -195,7 +195,18 @@ TRANSCRIBED = [
     (snapshots.Wait(wait_ms=250), ["wait", 250]),
     (Busy(), []),
 ]
-PINNED = RECORDED + TRANSCRIBED
+SINCE_LEVEL_11 = [
+    (
+        routing.AttachConsumer(**ATTACH, paused=False, delivered_lease_id=6, delivered_offset=7, share_serial=3),
+        [2, 8, 2, "3.1.5", "", 20, 500, False, 6, 7, [], 3],
+    ),
+    (routing.ChangeShares(session=1, rows=[[2, 3, 4, False]]), [6, 1, [[2, 3, 4, False]]]),
+    (
+        routing.ShareReported(consumer=1, serial=2, used=3, wants_credit=True, awaits_answer=False),
+        [1, 2, 3, True, False],
+    ),
+]
+PINNED = RECORDED + TRANSCRIBED + SINCE_LEVEL_11
 
 
 def subclasses(kind):

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 NAME = "work"
 PARTITIONS_MAX = 6
-PREFETCHES = (1, 1, 2, 3, 7, 12)
+PREFETCHES = (1, 1, 2, 3, 7, 12, 20)
 SOON_S = 8
 """How long free credit may take to reach a message in a healed cluster, in which leaders can still move."""
 TURN_PREFETCHES = 6
