@@ -7,8 +7,9 @@ import os
 import socket
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from inspect import isasyncgen, isawaitable, isgenerator
+from inspect import isawaitable
 from traceback import format_exception
 from typing import Any
 
@@ -17,6 +18,7 @@ from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
 from plait.client.client import Client
+from plait.client.messages.types import Received
 from plait.django.backend import HANDLER_OPTIONS, PlaitBackend
 from plait.django.framework import InvalidTask, base, normalize_json, signals, task_backends
 from plait.django.messages import TaskCall, find_task
@@ -25,6 +27,7 @@ from plait.worker.app import Worker
 from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject
 from plait.worker.django_connections import with_own_connections
 from plait.worker.executors import awaited
+from plait.worker.handler import checked
 from plait.worker.service import STOP_POLL_S
 
 
@@ -55,7 +58,18 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
 
     for name in sorted(names):
         app.queue(name, **found.arguments(*HANDLER_OPTIONS) | options)(_handler(found, name))
+    registrations = app._registry.registrations
+    for source, registration in registrations.items():
+        registrations[source] = replace(registration, task_name=_task_name)
     return app
+
+
+def _task_name(message: Received) -> str | None:
+    try:
+        path: str = message.json(TaskCall).task
+    except ValueError:
+        return None
+    return None if find_task(path) is None else path
 
 
 def _handler(backend: PlaitBackend, queue: str) -> Any:
@@ -96,9 +110,10 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Atte
         if isawaitable(value):  # also from an async function behind a sync decorator
             # Task.call would run it in a thread that is joined at exit, and so outlast the drain timeout.
             value = asyncio.run(_await_until_stopped(value, attempt))
-        if isgenerator(value) or isasyncgen(value):
-            raise TypeError(f"Task {result.task.name} returned a generator, which has not run. Remove `yield`.")
+        attempt.raise_if_stopped()
+        checked(value)
     except Postpone:
+        finish(base.TaskResultStatus.READY)
         raise
     except BaseException as error:
         path = f"{type(error).__module__}.{type(error).__qualname__}"
@@ -115,4 +130,8 @@ async def _await_until_stopped(awaitable: Awaitable[Any], attempt: Attempt) -> A
     while not task.done() and not attempt.should_stop:
         await asyncio.wait([task], timeout=STOP_POLL_S)
     task.cancel()
-    return await task
+    try:
+        return await task
+    except asyncio.CancelledError:
+        attempt.raise_if_stopped()
+        raise

@@ -58,8 +58,14 @@ class Postpone(Exception):
 
     def __init__(self, delay_s: Duration) -> None:
         """Raises SettingInvalid."""
-        self.delay_s = check_seconds("delay_s", delay_s)
+        wanted_s = seconds(delay_s)
+        has_passed = isinstance(wanted_s, int | float) and wanted_s < 0  # as a date in `Retry-After` may have
+        self.delay_s = 0 if has_passed else check_seconds("delay_s", delay_s)
         super().__init__(self.delay_s)
+
+
+class NotStarted(Postpone):
+    """The worker gives a message back without having called its handler."""
 
 
 class Stopped(Exception):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import traceback
 from collections.abc import Callable
 from typing import Any
 
@@ -11,11 +13,12 @@ import anyio
 class Call:
     """The code keeps running if the task that waits for it is cancelled."""
 
-    __slots__ = ("ended", "error", "on_end", "value")
+    __slots__ = ("ended", "error", "on_end", "thread_id", "value")
 
     def __init__(self) -> None:
         self.ended = anyio.Event()
         self.on_end: Callable[[], None] | None = None
+        self.thread_id = 0
         self.value: Any = None
         self.error: BaseException | None = None
 
@@ -24,6 +27,11 @@ class Call:
         self.ended.set()
         if self.on_end is not None:
             self.on_end()
+
+    def stack(self) -> str:
+        """Return where the thread is, if the code still runs in one."""
+        frame = None if self.ended.is_set() else sys._current_frames().get(self.thread_id)
+        return "".join(traceback.format_stack(frame)) if frame else ""
 
     async def result(self) -> Any:
         """Return the code's result or raise its exception."""

@@ -17,6 +17,9 @@ class DecodeGrace:
         self._grace_s = grace_s
         self._first_seen_s: dict[Position, float] = {}  # oldest first
 
+    def has_seen(self, position: Position) -> bool:
+        return position in self._first_seen_s
+
     def delay_s(self, position: Position, now_s: float) -> float | None:
         """Return for how long to postpone a message, or None if its time is up."""
         if position not in self._first_seen_s:

@@ -18,7 +18,7 @@ from plait.client.client import Client
 from plait.worker.attempt import Attempt
 from plait.worker.calls import Call
 from plait.worker.django_connections import uses_django, with_own_connections
-from plait.worker.handler import Handler
+from plait.worker.handler import Handler, checked
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.messages import HandlerMessage
 from plait.worker.middleware import Middleware
@@ -64,15 +64,16 @@ async def run_here(handler: Handler, middleware: Middleware, threads: Threads, j
         return job.calls[-1].result()
 
     if not handler.wraps_async:
-        result = await in_thread(partial(middleware.around_function, job.attempt, call))
+        result = await in_thread(partial(middleware.around_function, job.attempt, lambda: checked(call())))
         if inspect.isawaitable(result):
             result = await _with_connections(partial(awaited, result))
-        return handler.check_result(result)
+        return checked(result)
 
     async def run() -> Any:
-        return await awaited(call() if handler.is_async else await in_thread(call))  # a sync decorator may block
+        awaitable = call() if handler.is_async else await in_thread(call)  # a sync decorator may block
+        return checked(await awaited(awaitable))
 
-    return handler.check_result(await _with_connections(partial(middleware.around_coroutine, job.attempt, run)))
+    return await _with_connections(partial(middleware.around_coroutine, job.attempt, run))
 
 
 async def awaited(result: Any) -> Any:

@@ -28,6 +28,10 @@ def is_interruption(error: BaseException, is_on_event_loop: bool) -> bool:
 
 def cause_of(error: BaseException) -> BaseException:
     """Look inside an exception group, such as a task group raises. It stays a group if its failures differ."""
+    if isinstance(error, RuntimeError) and isinstance(
+        error.__cause__, StopIteration
+    ):  # passed through a coroutine
+        return error.__cause__
     leaves = list(leaf_exceptions(error))
     failures = [leaf for leaf in leaves if not isinstance(leaf, Postpone)]
     if not failures:

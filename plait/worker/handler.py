@@ -6,17 +6,19 @@ import inspect
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from functools import partial
-from types import SimpleNamespace
+from types import AsyncGeneratorType, GeneratorType, SimpleNamespace
 from typing import Any, Protocol, get_args, get_type_hints
 
 from plait import blocking
 from plait.client.client import Client
 from plait.client.messages.types import Received
-from plait.client.messages.values import check_decodable, is_json
+from plait.client.messages.values import check_decodable, syntax_error
 from plait.wire.errors import SettingInvalid
-from plait.worker.attempt import Attempt, NotUnderstood, Reject
+from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject
 
 _SCALARS = (bool, int, float)
+_MISFITS = (ValueError, TypeError, LookupError, AttributeError)
+"""What decoders and validators raise for a payload of another shape. Anything else is an ordinary failure."""
 
 
 class Inputs(Protocol):
@@ -72,11 +74,6 @@ class Handler:
             *[argument(inputs) for argument in self._positional],
             **{name: argument(inputs) for name, argument in self._keywords.items()},
         )
-
-    def check_result(self, result: Any) -> Any:
-        if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise TypeError(f"Handler {self.name} returned a generator, which has not run. Remove `yield`.")
-        return result
 
     def _takes(self, argument: Argument) -> bool:
         return argument in (*self._positional, *self._keywords.values())
@@ -187,6 +184,15 @@ class Handler:
         return hints["value"]
 
 
+def checked(result: Any) -> Any:
+    """Return a handler's result, unless it shows that the message must not be acknowledged."""
+    if isinstance(result, Postpone | Reject):  # as Celery's users write `return self.retry()`
+        raise result
+    if isinstance(result, GeneratorType | AsyncGeneratorType):
+        raise TypeError("The handler returned a generator, which has not run. Remove `yield`.")
+    return result
+
+
 def name_of(function: Callable[..., Any]) -> str:
     return getattr(function, "__name__", None) or type(function).__name__
 
@@ -234,6 +240,6 @@ def _payload(wanted: Any, inputs: Inputs) -> Any:
         if wanted is bytes:
             return message.value
         return message.text if wanted is str else message.json(wanted)
-    except Exception as error:  # validators may raise anything, and would raise it again on a retry
-        refusal = NotUnderstood if is_json(message.value) else Reject
+    except _MISFITS as error:
+        refusal = Reject if syntax_error(message.value) else NotUnderstood
         raise refusal(f"cannot decode the payload: {error}") from error

@@ -24,7 +24,7 @@ from anyio.abc import TaskGroup
 
 from plait.wire.errors import SettingInvalid
 from plait.worker import hooks, pool_child
-from plait.worker.attempt import Postpone, ProcessFailed
+from plait.worker.attempt import NotStarted, ProcessFailed
 from plait.worker.executors import Job
 from plait.worker.logs import logger
 from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
@@ -133,9 +133,9 @@ class Pool:
             waiting.cancel()
 
     async def _acquire(self) -> _Child:
-        """Raises Postpone."""
+        """Raises NotStarted."""
         if self._is_stopping:
-            raise Postpone(0)
+            raise NotStarted(0)
         with anyio.CancelScope() as waiting:
             self._waiting.add(waiting)
             try:
@@ -147,7 +147,7 @@ class Pool:
                     raise
             finally:
                 self._waiting.remove(waiting)
-        raise Postpone(0)
+        raise NotStarted(0)
 
     async def _start_all(self) -> None:
         starting = [_Child(self._setup) for _ in range(self.size)]
@@ -168,7 +168,7 @@ class Pool:
             raise ready.failure.exception()
 
     async def _take_child(self) -> _Child:
-        """Raises Postpone if no process can start, which is not the message's fault."""
+        """Raises NotStarted if no process can start, which is not the message's fault."""
         while self._idle:
             child = self._idle.pop()
             if child.process.is_alive():
@@ -184,7 +184,7 @@ class Pool:
         except (Exception, SystemExit) as error:
             logger.exception("Cannot start a process of the pool")
             self.start_failure = repr(error)
-            raise Postpone(START_RETRY_S) from error
+            raise NotStarted(START_RETRY_S) from error
         self.start_failure = ""
         return child
 
@@ -192,6 +192,7 @@ class Pool:
         message = job.leased
         record = message._record
         sent: object = Work(
+            job.attempt.handler,
             job.attempt.source,
             (record.offset, record.timestamp_ms, record.key, record.value, record._headers),
             message.partition,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import ctypes
 import inspect
 import os
@@ -26,7 +27,7 @@ from plait.worker.attempt import Attempt, Reject
 from plait.worker.django_connections import uses_django, with_own_connections
 from plait.worker.executors import awaited
 from plait.worker.failures import cause_of, free_variables
-from plait.worker.handler import Handler
+from plait.worker.handler import Handler, checked
 from plait.worker.hooks import Hook
 from plait.worker.logs import log_to_stderr, logger
 from plait.worker.middleware import Middleware
@@ -60,10 +61,15 @@ def main(pipe: Connection, setup: Setup) -> None:
 
 
 def _serve(pipe: Connection, handlers: Mapping[str, Handler], middleware: Middleware, setup: Setup) -> None:
-    client = blocking.connect(**setup.connect_arguments or {})  # it connects on first use
+    connect = partial(blocking.connect, **setup.connect_arguments or {})
+    client = connect()  # it connects on first use
     pid = os.getpid()
     for work in iter(pipe.recv, None):
-        done = _attempt(work, handlers[work.source], middleware, _RemoteMessage(pipe), client)
+        if client._session.closed:  # by a handler
+            client = connect()
+        done = contextvars.copy_context().run(
+            _attempt, work, handlers[work.source], middleware, _RemoteMessage(pipe), client
+        )
         if os.getpid() != pid:  # a process that the handler has forked must not answer too
             os._exit(0)
         for stream in (sys.stdout, sys.stderr):  # the next attempt may end in a kill
@@ -78,10 +84,10 @@ def _attempt(
     work: Work, handler: Handler, middleware: Middleware, remote: _RemoteMessage, client: blocking.Client
 ) -> Done:
     message = Received(Record(*work.record), work.partition, work.namespace)
-    attempt = Attempt(handler.name, work.source, message, work.number)
+    attempt = Attempt(work.name, work.source, message, work.number)
     try:
         call = handler.bind(_Inputs(attempt, _PooledMessage(message, remote, work.deliveries), client))
-        result = handler.check_result(middleware.around_function(attempt, lambda: _finish(call())))
+        result = middleware.around_function(attempt, lambda: checked(_finish(call())))
         return Done(_as_reply(result) if message.reply_to else None)
     except BaseException as error:  # a handler's failure must not end the process
         failure = Failure.of(cause_of(error))

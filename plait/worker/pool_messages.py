@@ -29,6 +29,7 @@ class Setup:
 
 
 class Work(NamedTuple):
+    name: str
     source: str
     record: tuple[int, int, bytes | None, bytes | None, bytes]
     """The arguments of `Record`."""

@@ -10,8 +10,9 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import anyio
@@ -21,24 +22,26 @@ from plait.client.client import Client
 from plait.client.messages.types import Leased, Received
 from plait.client.queues.consumer import Consumer
 from plait.client.queues.replies import error_reply
-from plait.wire.errors import BadRequest, RecordTooLarge
+from plait.wire.errors import BadRequest, PlaitError, RecordTooLarge
 from plait.wire.headers.dead_letters import shorten_error
-from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject, TimeLimitExceeded
+from plait.worker.attempt import Attempt, NotStarted, NotUnderstood, Postpone, Reject, TimeLimitExceeded
 from plait.worker.calls import Call
 from plait.worker.decode_grace import DecodeGrace
 from plait.worker.executors import Executor, Job
 from plait.worker.failures import application_traceback, cause_of, free_variables, is_interruption, summary
-from plait.worker.handler import Handler
 from plait.worker.hooks import HandlerFailure, Hook
 from plait.worker.logs import logger
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.messages import HandlerMessage, Refusal, reply_of
 from plait.worker.metrics import HandlerMetrics, Outcome, has_prometheus
 from plait.worker.middleware import Middleware
-from plait.worker.options import Policy
-from plait.worker.sources import QueueSource, Source
+from plait.worker.pacing import Pacing
+from plait.worker.registry import Plan
+from plait.worker.sources import QueueSource
 from plait.worker.stopper import Stopper
 from plait.worker.threads import Threads
+
+LIMIT_AGE_MAX_S = 1.0
 
 
 @dataclass(slots=True)
@@ -52,7 +55,10 @@ class Run:
     """The number of the attempt."""
     calls: list[Call] = field(default_factory=list)
     """The threads and the task that the attempt has started."""
-    began_s: float | None = None
+    name: str = ""
+    """The handler's or the task's."""
+    began_s: float = field(default_factory=time.monotonic)
+    is_running: bool = False
     waited_s: float | None = None
     """From when the message was due until its first attempt began."""
 
@@ -71,44 +77,53 @@ class Processor:
     def __init__(
         self,
         around: Surroundings,
-        source: Source,
-        handler: Handler,
-        policy: Policy,
+        plan: Plan,
+        concurrency: int,
         middleware: Middleware,
         executor: Executor,
     ) -> None:
+        registration = plan.registration
+        source = registration.source
+        policy = registration.policy
         self.client = around.client
         self.source = source
-        self.name = handler.name
+        self.name = plan.handler.name
         self.max_attempts = policy.max_attempts
         self.backoff_s = policy.backoff_s
+        self._limit_read_s = -math.inf
+        self._task_name = registration.task_name
+        self._pacing = Pacing(concurrency)
         self._around = around
         self._environment = around.client._connection.environment
         self._source_name = str(source)
-        self._runs_on_loop = handler.wraps_async
+        self._runs_on_loop = plan.handler.wraps_async and not plan.is_pooled
         self._policy = policy
         self._middleware = middleware
         self._executor = executor
         self._decode_grace = DecodeGrace(policy.decode_grace_s)
-        self._metrics = HandlerMetrics(self.name, self._source_name) if has_prometheus() else None
+        self._metrics_of = cache(partial(HandlerMetrics, source=self._source_name)) if has_prometheus() else None
+        if self._metrics_of is not None and self._task_name is None:
+            self._metrics_of(self.name)  # so that its series start at 0
 
     def limit_attempts(self, max_deliveries: int | None) -> None:
         wanted = self._policy.max_attempts
-        self.max_attempts = min(wanted, max_deliveries or wanted)
-        if self.max_attempts < wanted:
+        limit = min(wanted, max_deliveries or wanted)
+        if limit < wanted and limit != self.max_attempts:
             logger.warning(
                 "max_attempts is %d, but %s has max_deliveries=%d. The lower limit applies.",
-                *(wanted, self.source, self.max_attempts),
+                *(wanted, self.source, limit),
             )
+        self.max_attempts = limit
 
     async def process(self, run: Run) -> None:
         """Raises PlaitError if the message cannot be settled."""
+        run.name = (self._task_name and self._task_name(run.message)) or self.name
         outcome: Outcome = "interrupted"
         try:
             outcome = await self._process(run)
         finally:
-            if self._metrics is not None:
-                self._metrics.count(outcome, run.waited_s)
+            if self._metrics_of is not None:
+                self._metrics_of(run.name).count(outcome, run.waited_s)
 
     def time_left_s(self, message: Leased) -> float:
         """Return how much longer a requester waits, by the local clock. Infinite if this is not a request."""
@@ -121,12 +136,14 @@ class Processor:
     async def _process(self, run: Run) -> Outcome:
         message = run.message
         if run.number > self.max_attempts:
+            await self._read_limit()
+        if run.number > self.max_attempts:
             run.number -= 1
             text = f"No attempts left after {run.number}. It may have crashed the worker or outlasted its lease."
             logger.error("Dead-lettering %s: %s", self.describe(message), text)
             await self._report(run, Reject(text), will_retry=False)
             return await self._give_up(message, text)
-        attempt = Attempt(self.name, self._source_name, self._read_only(message), run.number)
+        attempt = Attempt(run.name, self._source_name, self._read_only(message), run.number)
         stopper = Stopper(attempt, run.calls)
         try:
             result = await self._call(run, attempt, stopper)
@@ -157,20 +174,29 @@ class Processor:
             return await stopper.run(execute, run.tasks, self._policy.timeout_s)
         finally:
             stop_watching()
-            if self._metrics is not None and run.began_s is not None:
-                self._metrics.running.dec()
-                self._metrics.duration.observe(time.monotonic() - run.began_s)
+            if self._metrics_of is not None and run.is_running:
+                metrics = self._metrics_of(run.name)
+                metrics.running.dec()
+                metrics.duration.observe(time.monotonic() - run.began_s)
 
     def _begin(self, run: Run) -> None:
-        if self._metrics is None:
-            return
         run.began_s = time.monotonic()
-        self._metrics.running.inc()
+        run.is_running = True
+        if self._metrics_of is None:
+            return
+        self._metrics_of(run.name).running.inc()
         if run.number == 1:
             message = run.message
             delivery = message.delivery
             due_ms = max(delivery.deliver_at_ms, message.timestamp_ms + (delivery.delay_ms or 0))
             run.waited_s = max(0, self._environment.wall_ms() - due_ms) / 1000
+
+    async def _read_limit(self) -> None:
+        """An operator may have changed `max_deliveries`, at which the broker would drop the failure's text."""
+        if time.monotonic() - self._limit_read_s > LIMIT_AGE_MAX_S:
+            with suppress(PlaitError):
+                self.limit_attempts((await self.source.declare(self.client)).settings.get("max_deliveries"))
+            self._limit_read_s = time.monotonic()
 
     # Outcomes
 
@@ -195,34 +221,67 @@ class Processor:
         return "dead"
 
     async def _on_stopped(self, run: Run, attempt: Attempt, stopper: Stopper) -> Outcome:
+        described = self.describe(run.message)
         if not await stopper.has_ended():
             logger.error(
-                "%s cannot be stopped on %s (%s), and keeps its slot. To have it killed, run it in a process.",
-                *(self.name, self.describe(run.message), attempt.stop_reason),
+                "%s cannot be stopped on %s (%s), and keeps its slot. To have it killed, run it in a process.\n%s",
+                *(run.name, described, attempt.stop_reason, "".join(call.stack() for call in run.calls)),
             )
-        if attempt.stop_reason == "time limit":
-            return await self._on_failure(run, TimeLimitExceeded(f"it ran for over {self._policy.timeout_s:g} s"))
-        logger.warning("The lease of %s was lost, so %s was stopped", self.describe(run.message), self.name)
-        return "interrupted"
+        if attempt.stop_reason != "time limit":
+            logger.warning("The lease of %s was lost, so %s was stopped", described, run.name)
+            return "interrupted"
+        error = TimeLimitExceeded(f"it ran for over {self._policy.timeout_s:g} s")
+        in_thread = next((call.error for call in run.calls if call.thread_id), None)
+        ending = stopper.cancellation if self._runs_on_loop else in_thread
+        try:
+            return await self._on_failure(run, error.with_traceback(ending.__traceback__ if ending else None))
+        finally:
+            free_variables(error)
 
     async def _on_exception(self, run: Run, error: BaseException) -> Outcome:
         message = run.message
+        if isinstance(error, NotStarted):
+            await run.consumer.postpone(message, error.delay_s)
+            return "interrupted"
+        if not message.is_unsettled:
+            return await self._on_late_failure(run, error)
         delay_s = error.delay_s if isinstance(error, Postpone) else None
         if isinstance(error, NotUnderstood) and not message.reply_to:  # a requester gets the error at once
-            delay_s = self._decode_grace.delay_s((message.partition, message.offset), anyio.current_time())
-            if delay_s is not None:
+            position = message.partition, message.offset
+            is_new = not self._decode_grace.has_seen(position)
+            delay_s = self._decode_grace.delay_s(position, anyio.current_time())
+            if is_new and delay_s is not None:
                 logger.warning("Leaving %s to a newer worker for now: %s", self.describe(message), error)
         if delay_s is None:
             return await self._on_failure(run, error)
         if delay_s >= self.time_left_s(message):
             return await self._on_failure(run, Reject(f"postponed by {delay_s:g} s, beyond the request's timeout"))
-        await run.consumer.postpone(message, delay_s)
+        return await self._postpone(run, delay_s)
+
+    async def _postpone(self, run: Run, delay_s: float) -> Outcome:
+        sent_s = time.monotonic()
+        if not run.message.reply_to:
+            delay_s = self._pacing.delay_s(delay_s, sent_s)
+        await run.consumer.postpone(run.message, delay_s)
+        round_trip_s = time.monotonic() - sent_s  # the next delivery takes about as long again
+        self._pacing.charge(run.began_s, sent_s - run.began_s + 2 * round_trip_s)
         return "postponed"
+
+    async def _on_late_failure(self, run: Run, error: BaseException) -> Outcome:
+        refusal = run.message.refusal
+        failed = f"{run.name} failed on {self.describe(run.message)} after it had settled that message"
+        logger.error("%s", failed, exc_info=(type(error), error, application_traceback(error)))
+        await self._report(run, error, will_retry=refusal is not None and refusal.error is None)
+        if refusal is not None:
+            return await self._on_refusal(run, refusal)
+        await self.client._replies.reply(run.message, error_reply(summary(error)))
+        return "done"
 
     async def _on_failure(self, run: Run, error: BaseException) -> Outcome:
         message = run.message
         delay_s = self._retry_delay_s(run)
-        failed = f"{self.name} failed on {self.describe(message)}, attempt {run.number} of {self.max_attempts}"
+        await self._read_limit()
+        failed = f"{run.name} failed on {self.describe(message)}, attempt {run.number} of {self.max_attempts}"
         exc_info = (type(error), error, application_traceback(error))
         if isinstance(error, Reject) or run.number >= self.max_attempts or delay_s >= self.time_left_s(message):
             logger.error("%s; dead-lettering it", failed, exc_info=exc_info)

@@ -11,6 +11,7 @@ from types import FrameType
 from typing import Any
 from weakref import WeakSet
 
+from plait.client.messages.types import Received
 from plait.wire.errors import SettingInvalid
 from plait.worker.handler import Handler, name_of
 from plait.worker.hooks import Hooks
@@ -32,10 +33,21 @@ class Registration:
     """The caller's local names. String annotations are resolved at startup, and may use them."""
     is_periodic: bool = False
     is_timer: bool = False
+    task_name: Callable[[Received], str | None] | None = None
+    """For a function that runs several tasks: names a message's task in logs and metrics, if it is known."""
 
     def handler(self) -> Handler:
         """Raises SettingInvalid."""
         return Handler(self.function, self.scope, self.is_periodic)
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """How one handler runs."""
+
+    registration: Registration
+    handler: Handler
+    is_pooled: bool
 
 
 class Registry:

@@ -17,14 +17,13 @@ import anyio
 from plait.client.client import Client
 from plait.wire.errors import PlaitError, SettingInvalid
 from plait.worker.executors import Executor, run_here
-from plait.worker.handler import Handler
 from plait.worker.health import Health
 from plait.worker.isolation import Isolation
 from plait.worker.logs import logger
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.middleware import Middleware
 from plait.worker.processor import Processor, Surroundings
-from plait.worker.registry import Registration, Registry
+from plait.worker.registry import Plan, Registry
 from plait.worker.runner import Runner
 from plait.worker.slots import Slots
 from plait.worker.threads import Threads
@@ -44,15 +43,6 @@ class ServiceSettings:
     processes: int | None
     max_jobs_per_process: int | None
     max_process_memory_bytes: int | None
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """How one handler runs."""
-
-    registration: Registration
-    handler: Handler
-    is_pooled: bool
 
 
 def plan_handlers(registry: Registry, settings: ServiceSettings) -> list[Plan]:
@@ -172,7 +162,7 @@ class Service:
             concurrency = policy.concurrency or self._pool.size
         slots = Slots(concurrency)
         self._isolation.slots.append(slots)
-        processor = Processor(around, registration.source, plan.handler, policy, middleware, executor)
+        processor = Processor(around, plan, concurrency, middleware, executor)
         return Runner(processor, slots, None if plan.is_pooled else self._isolation)
 
     async def _run_handlers(self) -> None:

@@ -23,10 +23,12 @@ STUCK_S = 1.0
 
 
 class Stopper:
-    __slots__ = ("_asyncio_timeout", "_attempt", "_calls", "_scope", "_timer")
+    __slots__ = ("_asyncio_timeout", "_attempt", "_calls", "_scope", "_timer", "cancellation")
 
     def __init__(self, attempt: Attempt, calls: list[Call]) -> None:
         """`calls` has the attempt's threads. Its task, if it has one, is added."""
+        self.cancellation: BaseException | None = None
+        """What ended the coroutine after `stop`. Its traceback shows where that was waiting."""
         self._attempt = attempt
         self._calls = calls
         self._scope = anyio.CancelScope()
@@ -97,9 +99,17 @@ class Stopper:
             return None
         with self._scope:
             if not on_asyncio():
-                return await function()
+                return await self._note_cancellation(function)
             try:
                 async with asyncio.timeout(None) as self._asyncio_timeout:
-                    return await function()
+                    return await self._note_cancellation(function)
             finally:
                 self._asyncio_timeout = None
+
+    async def _note_cancellation(self, function: Callable[[], Awaitable[Any]]) -> Any:
+        try:
+            return await function()
+        except BaseException as error:
+            if self._attempt.should_stop:
+                self.cancellation = error
+            raise

@@ -53,6 +53,7 @@ class Threads:
         if work is None:
             return False
         call, function = work
+        call.thread_id = threading.get_ident()
         try:
             call.value = function()
         except BaseException as error:  # raised again in the calling task

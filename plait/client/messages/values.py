@@ -88,8 +88,8 @@ def decode_json(data: bytes, into: Any = Any) -> Any:
     try:
         return decode(data)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
-        if not is_json(data):
-            raise ValueError(f"the message is not valid JSON: {error}") from error
+        if problem := syntax_error(data):
+            raise ValueError(f"the message is not valid JSON: {problem}") from error
         raise ValueError(f"the message's JSON does not match {type_name(into)}: {error}") from error
 
 
@@ -133,12 +133,13 @@ def _with_pydantic_dataclasses(value: Any) -> Any:
     return msgspec.Raw(data)
 
 
-def is_json(data: bytes) -> bool:
+def syntax_error(data: bytes) -> str | None:
+    """Return why `data` is not JSON, or None if it is."""
     try:
         msgspec.json.decode(data)
-    except (ValueError, msgspec.DecodeError, RecursionError):
-        return False
-    return True
+    except (ValueError, msgspec.DecodeError, RecursionError) as error:
+        return str(error)
+    return None
 
 
 def _check_exact(plain: Any, data: bytes) -> None:

@@ -74,7 +74,7 @@ async def on_loop(value):
 """,
     "shop/__init__.py": "",
     "shop/tasks.py": """
-import asyncio, functools, json, os
+import asyncio, functools, json, os, time
 from asgiref.sync import sync_to_async
 from django.db import connection
 from django.dispatch import receiver
@@ -126,6 +126,10 @@ async def decorated():
 @task
 def generator():
     yield
+
+@task
+def overrun():
+    time.sleep(1.5)
 
 @task
 def spin():
@@ -230,6 +234,9 @@ def test_task_is_acknowledged_only_if_it_has_run(project, client):
     project.start("-m", "django", "plait_worker")
     until(lambda: len(project.events("SUCCESSFUL")) == 2 and client.queue("default.dead").backlog().records)
     assert sorted(project.events("SUCCESSFUL")) == [["decorated", "ran"], ["postponed", 1]]
+    assert (
+        project.events("READY").count(["postponed", None]) == 2
+    )  # when it was enqueued and when it was postponed
     assert "returned a generator" in next(iter(client.queue("default.dead").peek())).dead_letter_error
 
 
@@ -249,12 +256,15 @@ def test_connections_are_renewed_around_every_kind_of_job(project, client, flags
 
 @pytest.mark.verify
 def test_time_limit_cancels_an_async_task_and_kills_a_sync_one(project, client):
-    project.run("stuck.enqueue()")
-    threads = project.start("-m", "plait", "worker", "jobs:app")
-    until(lambda: client.queue("mail.dead").backlog().records)
-    assert project.events("FAILED") == [["stuck", None, "asyncio.exceptions.CancelledError"]]
+    project.run("stuck.enqueue(), overrun.enqueue()")
+    threads = project.start("-m", "plait", "worker", "jobs:app", stderr=subprocess.PIPE, text=True)
+    until(lambda: len(project.events("FAILED")) == 2)
+    stopped = "plait.worker.attempt.Stopped"
+    assert sorted(project.events("FAILED")) == [["overrun", None, stopped], ["stuck", None, stopped]]
+    until(lambda: client.queue("default.dead").backlog().records)
     threads.terminate()
-    assert threads.wait(HANG_S) == 0
+    assert "shop.tasks.overrun failed on message" in threads.communicate(timeout=HANG_S)[1]
+    client.queue("default.dead").purge()
     project.run("spin.enqueue(), echo.enqueue('next')")
     project.start("-m", "plait", "worker", "jobs:app", "--processes=1")
     until(lambda: project.events("SUCCESSFUL") and client.queue("default.dead").backlog().records)

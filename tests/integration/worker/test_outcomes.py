@@ -10,9 +10,11 @@ import weakref
 from dataclasses import dataclass
 
 import anyio
+import pydantic
 import pytest
 
 import plait
+from plait.worker.pacing import Pacing
 from tests.integration.worker.serving import FAST, HANG_S, dead_letter, serving, until
 
 BACKENDS = pytest.mark.parametrize("backend", ["asyncio", "trio"])
@@ -64,6 +66,7 @@ def test_dead_letter_names_the_cause_of_any_failure(plait_broker, backend):
                 for _ in causes:
                     letter = await anext(dead)
                     assert letter.text in letter.dead_letter_error
+                    assert "coroutine" not in letter.dead_letter_error
 
     run(backend, plait_broker, app, scenario)
 
@@ -99,7 +102,7 @@ async def test_request_that_is_postponed_beyond_its_timeout_fails_at_once(client
 
 
 @BACKENDS
-def test_time_limit_cancels_a_coroutine_and_uses_an_attempt(plait_broker, backend):
+def test_time_limit_cancels_a_coroutine_and_uses_an_attempt(plait_broker, backend, caplog):
     app, ended = plait.Worker(), []
 
     @app.queue("jobs", timeout_s=0.02, max_attempts=2, **FAST)
@@ -117,6 +120,7 @@ def test_time_limit_cancels_a_coroutine_and_uses_an_attempt(plait_broker, backen
 
     run(backend, plait_broker, app, scenario)
     assert ended == [(1, "time limit"), (2, "time limit")]
+    assert "in handle\n    await anyio.sleep_forever()" in caplog.text
 
 
 def test_coroutine_that_swallows_its_cancellation_is_not_acknowledged(plait_broker):
@@ -186,7 +190,9 @@ async def test_thread_that_fails_after_its_time_limit_leaves_the_worker_whole(cl
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-async def test_stuck_handler_keeps_its_slot_and_leaves_the_messages_to_others(client, monkeypatch, is_async):
+async def test_stuck_handler_keeps_its_slot_and_leaves_the_messages_to_others(
+    client, monkeypatch, is_async, caplog
+):
     monkeypatch.setattr("plait.worker.stopper.CLEANUP_S", 0.01)
     monkeypatch.setattr("plait.worker.stopper.STUCK_S", 0.01)
     jobs, stuck, other = await client.queue("jobs"), plait.Worker(), plait.Worker()
@@ -211,6 +217,7 @@ async def test_stuck_handler_keeps_its_slot_and_leaves_the_messages_to_others(cl
         await jobs.publish("c")
         await until(lambda: "c" in started)
         assert not stuck._health().not_live
+    assert is_async or "in block\n    release.wait" in caplog.text
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -330,3 +337,86 @@ async def test_failure_is_logged_after_the_application_has_disabled_existing_log
     async with serving(app, client):
         await dead_letter(client, "jobs.dead")
     assert "OSError: bank is down" in caplog.text
+
+
+@pytest.mark.parametrize("concurrency", [1, 20])
+async def test_postponed_jobs_do_not_starve_the_job_that_they_wait_for(client, concurrency):
+    app, done = plait.Worker(), []
+
+    @app.queue("jobs", concurrency=concurrency)
+    async def handle(text: str):
+        if text == "waits":
+            raise plait.Postpone(-0.2)  # a time that has passed
+        done.append(text)
+
+    await (await client.queue("jobs")).publish_many(["waits"] * 60 + ["needed"])
+    async with serving(app, client):
+        await until(lambda: done)
+    assert not (await (await client.queue("jobs.dead")).backlog()).records
+
+
+def test_pacing_stretches_only_delays_that_would_take_over_half_of_the_time():
+    light, heavy = Pacing(concurrency=2), Pacing(concurrency=2)
+    for second in range(100):
+        light.charge(second, slot_time_s=0.9)
+        heavy.charge(second, slot_time_s=2)
+    assert (light.delay_s(1, now_s=100), heavy.delay_s(1, now_s=100), heavy.delay_s(1, now_s=200)) == (1, 100, 1)
+
+
+async def test_returned_reject_or_postpone_counts_as_raised(client):
+    app, calls = plait.Worker(), []
+
+    @app.queue("jobs", max_attempts=1)
+    def handle(value):
+        calls.append(value)
+        return plait.Postpone(0) if len(calls) == 1 else plait.Reject("no")
+
+    await (await client.queue("jobs")).publish(b"one")
+    async with serving(app, client):
+        assert (await dead_letter(client, "jobs.dead")).dead_letter_error == "Reject: no"
+    assert len(calls) == 2
+
+
+async def test_failure_after_the_handler_s_own_ack_promises_no_retry(client, caplog):
+    app, failures = plait.Worker(), []
+    app.on_error(failures.append)
+
+    @app.queue("jobs")
+    async def handle(message: plait.Leased):
+        await message.ack()
+        raise OSError("late")
+
+    await (await client.queue("jobs")).publish(b"one")
+    async with serving(app, client):
+        await until(lambda: failures)
+    assert not failures[0].will_retry
+    assert "after it had settled that message" in caplog.text
+
+
+async def test_outage_in_a_validator_is_an_ordinary_failure(client):
+    class Order(pydantic.BaseModel):
+        @pydantic.model_validator(mode="after")
+        def look_up(self):
+            raise ConnectionError("the database is down")
+
+    app = plait.Worker()
+
+    @app.queue("jobs", max_attempts=2, **FAST)
+    def handle(order: Order): ...
+
+    await (await client.queue("jobs")).publish({})
+    async with serving(app, client):
+        letter = await dead_letter(client, "jobs.dead")
+    assert (letter.dead_letter_error, letter.deaths[0].deliveries) == ("ConnectionError: the database is down", 2)
+
+
+async def test_max_deliveries_that_an_operator_lowers_keeps_the_error(client):
+    jobs, app, failures = await client.queue("jobs"), plait.Worker(), []
+    app.on_error(failures.append)
+    app.queue("jobs", max_attempts=8, **FAST)(lambda value: 1 / int(value))
+    async with serving(app, client):
+        await jobs.request(b"1")
+        await jobs.change(max_deliveries=2)
+        await jobs.publish(b"0")
+        assert "ZeroDivisionError" in (await dead_letter(client, "jobs.dead")).dead_letter_error
+    assert [each.will_retry for each in failures] == [True, False]

@@ -132,6 +132,24 @@ def test_exceptions_reach_the_dead_letter_whether_or_not_they_can_be_pickled(pro
     assert worker.poll() is None
 
 
+def test_job_leaves_no_closed_client_or_context_variable_to_the_next(project):
+    project.write("""
+    import contextvars
+
+    language = contextvars.ContextVar("language", default="none")
+
+    @app.queue("jobs", max_attempts=1)
+    def handle(text: str, client: plait.blocking.Client):
+        with client:
+            client.queue("seen").publish(language.get())
+        language.set(text)
+    """)
+    project.publish("de", "fr")
+    project.start("--processes=1")
+    project.wait_until_empty()
+    assert [each.text for each in project.client.queue("seen").peek()] == ["none", "none"]
+
+
 def test_death_of_a_process_uses_an_attempt_of_its_job_alone(project):
     """celery/celery#1628 acknowledged the job, #2011 hung, and Bogdanp/dramatiq#213 retried it for ever."""
     project.write("""
