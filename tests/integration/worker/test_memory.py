@@ -22,6 +22,7 @@ def resident_bytes(pid):
 
 
 @pytest.mark.verify
+@pytest.mark.timeout(3_600)  # a million jobs
 def test_memory_is_flat(project):
     project.write("""
     import logging
