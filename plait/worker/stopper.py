@@ -41,8 +41,8 @@ class Stopper:
             return await self._run_stoppably(function)
         call = Call()  # in a task of its own, because a coroutine can shield itself from being cancelled
         self._calls.append(call)
-        tasks.start_soon(self._run_call, function, call)
-        with anyio.move_on_after(timeout_s) as self._timer:
+        tasks.start_soon(self._run_call, function, call, timeout_s)
+        with anyio.CancelScope() as self._timer:
             await call.ended.wait()
         if not call.ended.is_set():  # it may have blocked the event loop, and then returned
             self.stop("time limit")
@@ -84,7 +84,9 @@ class Stopper:
                 await call.ended.wait()
         return all(call.ended.is_set() for call in self._calls)
 
-    async def _run_call(self, function: Callable[[], Awaitable[Any]], call: Call) -> None:
+    async def _run_call(self, function: Callable[[], Awaitable[Any]], call: Call, timeout_s: float) -> None:
+        assert self._timer is not None, "`run` sets it before it waits"
+        self._timer.deadline = anyio.current_time() + timeout_s  # the wait for a busy event loop does not count
         try:
             call.value = await self._run_stoppably(function)
         except BaseException as error:  # raised again in the calling task

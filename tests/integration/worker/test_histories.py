@@ -69,5 +69,5 @@ def test_oracle_finds_a_wrong_history(calls, dead_letters, problem):
     plan.jobs = [Job(0, "h", ["raise", "return"], 0)]
     events = [event for each in calls for event in call(0, *each)]
     deployment = Deployment(plan.handlers, {"h": 1}, "trio", True, 1)
-    found = "\n".join(violations(plan, Record(events, [], [deployment], [(0, each) for each in dead_letters])))
+    found = "\n".join(violations(plan, Record(events, [], [deployment], {}, [(0, each) for each in dead_letters])))
     assert problem in found if problem else not found

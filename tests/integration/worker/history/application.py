@@ -42,17 +42,14 @@ async def record(attempt):
 def behave(job, attempt):
     """Yield whenever the job sleeps for STEP_S."""
     step, began_s = job.steps[attempt.number - 1], time.monotonic()
-    length_s = {"overrun": OVERRUN_S, "stick": STUCK_S, "probe": TIMEOUT_S / 2}.get(step, job.work_s)
-    is_probe_over = Path(f"probed-{job.handler}").exists
+    length_s = {"overrun": OVERRUN_S, "stick": STUCK_S}.get(step, job.work_s)
     report("alive", job.id, began_s=began_s)
-    while time.monotonic() < began_s + length_s and not (step == "probe" and is_probe_over()):
+    while time.monotonic() < began_s + length_s:
         if attempt.should_stop and step != "stick":
             return
         yield
         report("alive", job.id, began_s=began_s)
-    if step == "probe":
-        step = "return" if is_probe_over() else "yield slot"
-    elif step == "postpone":
+    if step == "postpone":
         marker = Path(f"postponed-{job.id}-{attempt.number}")
         step = "return" if marker.exists() else step
         marker.touch()
@@ -65,7 +62,6 @@ def behave(job, attempt):
         "group": ExceptionGroup("tasks", [KeyError(job.id)]),
         "reject": plait.Reject(job.id),
         "postpone": plait.Postpone(POSTPONE_S),
-        "yield slot": plait.Postpone(0),
     }
     if step in errors:
         raise errors[step]

@@ -39,7 +39,6 @@ class Driver:
         self._wait(lambda: not any(map(self._backlog, plan.handlers)))
         for handler in plan.handlers:
             self._fill_all_slots(handler)
-        self._wait(lambda: not any(map(self._backlog, plan.handlers)))
         for number in list(self._workers):
             self._stop_worker(number, "terminate")
         self._collect()
@@ -120,6 +119,7 @@ class Driver:
 
     def _stop_worker(self, number, how):
         process, start_s = self._workers.pop(number), time.monotonic()
+        self.record.stopped_s[number] = start_s
         if how == "interrupt group" and process.poll() is None:
             os.killpg(process.pid, signal.SIGINT)
         else:

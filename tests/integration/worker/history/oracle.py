@@ -35,6 +35,8 @@ class Record:
     faults: list = field(default_factory=list)
     deployments: list = field(default_factory=list)
     """By worker."""
+    stopped_s: dict = field(default_factory=dict)
+    """When each worker was told to stop."""
     dead_letters: list = field(default_factory=list)
     """(job, error)."""
 
@@ -93,7 +95,7 @@ def violations(plan, record):
     for job, error in record.dead_letters:
         errors[job].append(error)
     for job in plan.jobs:
-        for problem in _job_violations(job, by_job[job.id], errors[job.id], record.faults):
+        for problem in _job_violations(job, by_job[job.id], errors[job.id], record):
             yield f"{job} {problem}: {by_job[job.id]}, dead letters {errors[job.id]}"
     yield from _slot_violations(plan, record, calls)
 
@@ -109,8 +111,8 @@ def _slot_violations(plan, record, calls):
             yield f"worker {worker} exceeds its processes"
 
 
-def _job_violations(job, calls, errors, faults):
-    previous = None
+def _job_violations(job, calls, errors, record):
+    faults, previous = record.faults, None
     for call in calls:
         if call.number not in _next_numbers(job, previous, call.opened_s, faults):
             yield f"must not have had attempt {call.number} at {call.opened_s}"
@@ -123,7 +125,8 @@ def _job_violations(job, calls, errors, faults):
             yield "was stopped before its time limit"
         if call.step == "overrun":
             yield "was not stopped"
-        if call.outcome == "interrupted" and not _is_disturbed(call, call.closed_s, faults):
+        is_given_back = call.began_s is None and call.closed_s > record.stopped_s.get(call.worker, math.inf)
+        if call.outcome == "interrupted" and not is_given_back and not _is_disturbed(call, call.closed_s, faults):
             yield "was interrupted for no reason"
         previous = call
     if len(errors) > 1:

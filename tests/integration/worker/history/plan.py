@@ -66,8 +66,8 @@ class Plan:
         return self._add(handler, steps, self.random.choice([0, 0, 0.02, 0.2]))
 
     def probe(self, handler):
-        """A job that occupies a slot until all slots are occupied."""
-        return self._add(handler, ["probe"] * handler.max_attempts, 0)
+        """A job that is long enough to overlap with those that are published with it."""
+        return self._add(handler, ["return"] * handler.max_attempts, TIMEOUT_S / 2)
 
     def _add(self, handler, steps, work_s):
         self.jobs.append(Job(len(self.jobs), handler.name, steps, work_s))
