@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Unpack
+from typing import Any, Literal, Unpack
 
 import anyio
 
@@ -55,6 +55,7 @@ TRANSACTION_S = 20.0
 ABORT_S = 2.0
 """Maximum wait for the broker to confirm an abort."""
 
+Outcome = Literal["committed", "aborted", "unknown"]
 TopicPartition = tuple[str, int]
 """(topic or queue name, partition)."""
 Source = tuple[str, int, str]
@@ -95,6 +96,10 @@ class Transaction:
         self._ended = False
         self._committing = False
         """Whether the commit has started, after which no operation may be added."""
+        self._outcome: Outcome | None = None
+        self._concluded = anyio.Event()
+        self._was_taken_over = False
+        """Whether a worker has aborted it, which the code in its block does not know."""
         self._failure: PlaitError | None = None
         self._accumulators: dict[str, TransactionAccumulator] = {}
         self._to_join: dict[TopicPartition, None] = {}
@@ -149,7 +154,8 @@ class Transaction:
         """
         self._check_open()
         # The reservation fails if the message has already been acked, nacked or rejected.
-        if message.reserve_settlement():
+        may_join = not isinstance(message, Leased) or message._join(self)
+        if may_join and message.reserve_settlement():
             # The tracker holds a consumer's leases. Its incarnation changes when the broker drops the consumer,
             # which ends them all.
             if message.lease.incarnation != message.lease.tracker.incarnation:
@@ -211,7 +217,11 @@ class Transaction:
             self._abort_soon()
             raise
         self._close()
-        await self._send_commit()
+        try:
+            await self._send_commit()
+            self._note_outcome("committed")
+        finally:
+            self._note_outcome("unknown")
         for subscription, request in self._positions:
             subscription.committed(request)
 
@@ -231,6 +241,8 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if self._ended:
+            if error is None and self._was_taken_over:
+                self._check_active()
             return
         if error is None:
             await self.commit()
@@ -427,7 +439,24 @@ class Transaction:
         for accumulator in self._accumulators.values():
             accumulator.close()
 
+    async def _conclude(self) -> Outcome:
+        """Abort, unless the commit has started. Return the outcome once it is there."""
+        if self._outcome is None and not self._committing:
+            self._was_taken_over = True
+            self._failure = TransactionAborted(
+                "The transaction was aborted, because the attempt whose message it was to acknowledge has ended."
+            )
+            await self._abort()
+        await self._concluded.wait()
+        assert self._outcome is not None, "set with the event"
+        return self._outcome
+
+    def _note_outcome(self, outcome: Outcome) -> None:
+        self._outcome = self._outcome or outcome
+        self._concluded.set()
+
     def _mark_requeued(self) -> None:
+        self._note_outcome("aborted")
         for message in self._all_acks:
             message.mark_requeued()
 

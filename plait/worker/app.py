@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from datetime import tzinfo
@@ -19,6 +19,7 @@ from plait.client.topics.reader import Position
 from plait.wire.errors import InUse, SettingInvalid, Unavailable
 from plait.wire.filters import Filter
 from plait.worker import hooks
+from plait.worker.attempt import Attempt
 from plait.worker.cron import TIMER_POLICY, Timer
 from plait.worker.health import Health, serving_http
 from plait.worker.hooks import Hook
@@ -41,6 +42,7 @@ from plait.worker.signals import ExitWatchdog
 from plait.worker.sources import QueueSource, Source, SubscriptionSource, default_dead_letter_name
 
 F = TypeVar("F", bound=Callable[..., Any])
+M = TypeVar("M", bound=Callable[[Attempt], Iterator[Any] | AsyncIterator[Any]])
 
 DRAIN_TIMEOUT_S = 25
 """Default wait for running handlers at shutdown. Kubernetes kills a pod after 30 seconds."""
@@ -168,7 +170,7 @@ class Worker:
         self._registry.note_module()
         return function
 
-    def middleware(self, function: F) -> F:
+    def middleware(self, function: M) -> M:
         """Run the decorated generator around each call of a handler. It takes the `Attempt`, and yields once.
 
         The handler's exception is raised at the `yield`, where it can be replaced but not suppressed. A sync

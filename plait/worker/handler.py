@@ -242,4 +242,6 @@ def _payload(wanted: Any, inputs: Inputs) -> Any:
         return message.text if wanted is str else message.json(wanted)
     except _MISFITS as error:
         refusal = Reject if syntax_error(message.value) else NotUnderstood
-        raise refusal(f"cannot decode the payload: {error}") from error
+        raise refusal(
+            f"cannot decode the payload: {error if isinstance(error, ValueError) else repr(error)}"
+        ) from error

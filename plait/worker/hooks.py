@@ -92,7 +92,7 @@ class Hooks:
     @asynccontextmanager
     async def lifespan(self, client: Client) -> AsyncIterator[None]:
         """Run the startup hooks and, if they succeed, the shutdown hooks however the block ends."""
-        with closing(Threads("hooks", client._connection.timers)) as threads:
+        with closing(Threads("hooks", client._connection)) as threads:
             for hook in self.startup:
                 await hook.call(client, threads)
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
@@ -10,6 +11,7 @@ from typing import Any, NamedTuple
 from plait.client.messages.types import Leased, Message
 from plait.client.messages.values import JSON
 from plait.client.runtime.durations import Duration
+from plait.client.transaction import Transaction
 
 
 class Refusal(NamedTuple):
@@ -24,13 +26,22 @@ class Refusal(NamedTuple):
 class HandlerMessage(Leased):
     """Records `nack` and `reject` when they are called, so that a forgotten `await` cannot end in an ack."""
 
-    __slots__ = ("refusal", "was_aborted")
+    __slots__ = ("has_attempt_ended", "is_left_to_transaction", "refusal", "transaction", "was_aborted")
 
     def __init__(self, message: Leased) -> None:
         super().__init__(message._record, message.lease)
         self.refusal: Refusal | None = None
         self.was_aborted = False
         """Whether a transaction that was to acknowledge the message has aborted."""
+        self.transaction: Transaction | None = None
+        """The latest that has acknowledged the message."""
+        self.has_attempt_ended = False
+        self.is_left_to_transaction = False
+        """Whether the handler has returned before its transaction has ended."""
+
+    @property
+    def has_lease(self) -> bool:
+        return self.lease.end_s(self.offset) != -math.inf
 
     @property
     def is_unsettled(self) -> bool:
@@ -38,7 +49,16 @@ class HandlerMessage(Leased):
 
     def keep_after_abort(self) -> bool:
         """The worker settles it, so that the handler's backoff and error apply."""
+        if self.is_left_to_transaction:
+            return False
         self._settled, self.was_aborted = False, True
+        return True
+
+    def _join(self, transaction: Transaction) -> bool:
+        if self.has_attempt_ended:  # a thread that could not be stopped must not take the message from the worker
+            return False
+        if not self._settled:
+            self.transaction = transaction
         return True
 
     def nack(self, delay_s: Duration = 0, *, up_to: bool = False) -> Coroutine[Any, Any, None]:

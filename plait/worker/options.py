@@ -144,7 +144,9 @@ def check_seconds(name: str, duration: Duration) -> float:
 
 def _advice(name: str, known: list[str]) -> str:
     meant = [option for option, others in _NAMES_ELSEWHERE.items() if name in others and option in known]
+    if name in QueueOptions.__optional_keys__:
+        return "This decorator does not take it, although @app.queue does."
     meant = meant or get_close_matches(name, known, n=1)
     if meant == ["max_attempts"]:
         return "Did you mean max_attempts? It counts the first attempt too."
-    return f"Did you mean {meant[0]}?" if meant else f"The options are {', '.join(known)}."
+    return f"Did you mean {meant[0]}?" if meant else f"The common options are {', '.join(known)}."

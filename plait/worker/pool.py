@@ -81,6 +81,8 @@ class Pool:
         self._setup = setup
         self._threads = threads
         self._free = anyio.Semaphore(size, fast_acquire=True)
+        self._turns = {source: anyio.Lock(fast_acquire=True) for source in setup.sources}
+        """Only one message of each handler waits for a process, so the handlers take turns."""
         self._waiting: set[anyio.CancelScope] = set()
         self._is_stopping = False
         self._idle: list[_Child] = []
@@ -107,7 +109,7 @@ class Pool:
     async def run(self, job: Job) -> Any:
         """The executor of the handlers in the pool."""
         with job.off_the_clock():
-            child = await self._acquire()
+            child = await self._acquire(job.attempt.source)
         try:
             job.begin()
             done = await self._converse(child, job)
@@ -132,14 +134,15 @@ class Pool:
         for waiting in self._waiting:
             waiting.cancel()
 
-    async def _acquire(self) -> _Child:
+    async def _acquire(self, source: str) -> _Child:
         """Raises NotStarted."""
         if self._is_stopping:
             raise NotStarted(0)
         with anyio.CancelScope() as waiting:
             self._waiting.add(waiting)
             try:
-                await self._free.acquire()
+                async with self._turns[source]:
+                    await self._free.acquire()
                 try:
                     return await self._take_child()
                 except BaseException:

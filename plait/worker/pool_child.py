@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import ctypes
 import inspect
 import os
 import pickle
@@ -34,7 +33,6 @@ from plait.worker.middleware import Middleware
 from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
 from plait.worker.signals import handling_stop_signals
 
-_PR_SET_PDEATHSIG = 1
 _FORWARDED = ("ack", "nack", "reject", "extend", "ack_soon", "nack_soon", "reject_soon")
 
 
@@ -116,16 +114,22 @@ def _sync(hooks: list[Hook]) -> list[Hook]:
 
 
 def _end_with_parent() -> None:
-    """Otherwise the attempt of a killed worker would go on while another worker repeats it."""
+    """Otherwise a killed worker's attempt, with its subprocesses, would go on while another repeats it."""
+    parent = parent_process()
+    assert parent is not None, "the worker has started this process"
     if sys.platform != "win32":
-        os.setpgid(0, 0)  # so that the worker can kill this process together with its children
-    if sys.platform == "linux":  # this also works while a handler holds the GIL
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        os.setpgid(0, 0)  # so that this process can be killed together with its children
+    if sys.platform == "linux":  # the kernel kills them when the pipe closes, also while a handler holds the GIL
+        import fcntl
+
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
 
     def watch() -> None:
-        parent = parent_process()
-        assert parent is not None, "the worker has started this process"
         parent.join()
+        if sys.platform != "win32":
+            os.killpg(0, signal.SIGKILL)
         os._exit(1)
 
     threading.Thread(target=watch, name="plait parent watch", daemon=True).start()

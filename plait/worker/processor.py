@@ -42,6 +42,9 @@ from plait.worker.stopper import Stopper
 from plait.worker.threads import Threads
 
 LIMIT_AGE_MAX_S = 1.0
+_UNSEEN_FAILURES = (
+    "It may have crashed the worker, outlasted its lease, or been requeued by a nack or an aborted transaction."
+)
 
 
 @dataclass(slots=True)
@@ -139,7 +142,7 @@ class Processor:
             await self._read_limit()
         if run.number > self.max_attempts:
             run.number -= 1
-            text = f"No attempts left after {run.number}. It may have crashed the worker or outlasted its lease."
+            text = f"No attempts left after {run.number}. {_UNSEEN_FAILURES}"
             logger.error("Dead-lettering %s: %s", self.describe(message), text)
             await self._report(run, Reject(text), will_retry=False)
             return await self._give_up(message, text)
@@ -163,6 +166,7 @@ class Processor:
         if message.was_aborted and message.is_unsettled:
             await message.nack(self._retry_delay_s(run))
             return "retried"
+        message.is_left_to_transaction = True
         return await self._on_success(run, result)
 
     async def _call(self, run: Run, attempt: Attempt, stopper: Stopper) -> Any:
@@ -228,13 +232,15 @@ class Processor:
                 *(run.name, described, attempt.stop_reason, "".join(call.stack() for call in run.calls)),
             )
         if attempt.stop_reason != "time limit":
+            await self._end_transaction(run.message)
             logger.warning("The lease of %s was lost, so %s was stopped", described, run.name)
             return "interrupted"
         error = TimeLimitExceeded(f"it ran for over {self._policy.timeout_s:g} s")
         in_thread = next((call.error for call in run.calls if call.thread_id), None)
         ending = stopper.cancellation if self._runs_on_loop else in_thread
         try:
-            return await self._on_failure(run, error.with_traceback(ending.__traceback__ if ending else None))
+            error.with_traceback(ending.__traceback__ if ending else None)
+            return await self._settled_otherwise(run, error) or await self._on_failure(run, error)
         finally:
             free_variables(error)
 
@@ -243,8 +249,8 @@ class Processor:
         if isinstance(error, NotStarted):
             await run.consumer.postpone(message, error.delay_s)
             return "interrupted"
-        if not message.is_unsettled:
-            return await self._on_late_failure(run, error)
+        if outcome := await self._settled_otherwise(run, error):
+            return outcome
         delay_s = error.delay_s if isinstance(error, Postpone) else None
         if isinstance(error, NotUnderstood) and not message.reply_to:  # a requester gets the error at once
             position = message.partition, message.offset
@@ -267,15 +273,30 @@ class Processor:
         self._pacing.charge(run.began_s, sent_s - run.began_s + 2 * round_trip_s)
         return "postponed"
 
-    async def _on_late_failure(self, run: Run, error: BaseException) -> Outcome:
-        refusal = run.message.refusal
-        failed = f"{run.name} failed on {self.describe(run.message)} after it had settled that message"
-        logger.error("%s", failed, exc_info=(type(error), error, application_traceback(error)))
-        await self._report(run, error, will_retry=refusal is not None and refusal.error is None)
-        if refusal is not None:
-            return await self._on_refusal(run, refusal)
-        await self.client._replies.reply(run.message, error_reply(summary(error)))
-        return "done"
+    async def _settled_otherwise(self, run: Run, error: BaseException) -> Outcome | None:
+        """Return the outcome of a failed attempt whose message the worker can no longer retry or dead-letter."""
+        message = run.message
+        in_transaction = await self._end_transaction(message)
+        outcome: Outcome
+        if in_transaction == "unknown" or (in_transaction != "committed" and not message.has_lease):
+            outcome, fate = "interrupted", "it may be handled again"
+        elif message.is_unsettled:
+            return None
+        elif message.refusal is not None:
+            outcome, fate = await self._on_refusal(run, message.refusal), "its own nack or reject stands"
+        elif in_transaction == "aborted":
+            outcome, fate = "retried", "its aborted transaction has requeued it"
+        else:
+            outcome, fate = "done", "it was already acknowledged"
+            await self.client._replies.reply(message, error_reply(summary(error)))
+        exc_info = (type(error), error, application_traceback(error))
+        logger.error("%s failed on %s; %s", run.name, self.describe(message), fate, exc_info=exc_info)
+        return outcome
+
+    async def _end_transaction(self, message: HandlerMessage) -> str | None:
+        """Abort the transaction that was to acknowledge the message, if it is open. Return its outcome."""
+        message.has_attempt_ended = True
+        return None if message.transaction is None else await message.transaction._conclude()
 
     async def _on_failure(self, run: Run, error: BaseException) -> Outcome:
         message = run.message

@@ -6,6 +6,7 @@ import math
 
 import anyio
 
+from plait.client.messages.leases import lease_lost
 from plait.client.messages.types import Leased
 from plait.client.queues.consumer import Consumer
 from plait.client.runtime.backoff import JitteredBackoff
@@ -155,9 +156,12 @@ class Runner:
         if message.deliveries > 1:  # the broker knows which deliveries ended through no fault of the message
             page = await self._declared.browsable.peek(1, partition=message.partition, from_offset=message.offset)
             for peeked in page:
-                if peeked.offset == message.offset:
+                if peeked.offset == message.offset and peeked.state == "leased":
                     run.number = peeked.attempts
                     crashes = peeked.crashes
+                    break
+            else:
+                raise lease_lost(message.partition, message.offset, "ack")
         isolation = self._isolation
         if isolation is None or crashes < CRASHES_MIN or run.number > self.processor.max_attempts:
             await self.processor.process(run)
@@ -165,5 +169,5 @@ class Runner:
             await run.consumer.postpone(message, BUSY_DELAY_S)
         else:
             logger.warning("Running %s alone, after %d crashes", self.processor.describe(message), crashes)
-            async with isolation.alone():
+            async with isolation.alone(crashes, run.tasks):
                 await self.processor.process(run)

@@ -78,7 +78,7 @@ class Service:
         self._registry = registry
         self._settings = settings
         self._is_stopping = is_stopping
-        self._threads = Threads("plait", client._connection.timers)
+        self._threads = Threads("plait", client._connection)
         plans = plan_handlers(registry, settings)
         self._pool = self._create_pool([plan for plan in plans if plan.is_pooled])
         self._isolation = Isolation()

@@ -13,16 +13,16 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from plait.client.runtime.timers import Timers
+from plait.client.network.connection import Connection
 from plait.worker.calls import Call
 
 
 class Threads:
     """Daemon threads, as many as the highest number of concurrent calls."""
 
-    def __init__(self, name: str, timers: Timers) -> None:
+    def __init__(self, name: str, connection: Connection) -> None:
         self._name = name
-        self._timers = timers
+        self._connection = connection
         self._calls: SimpleQueue[tuple[Call, Callable[[], Any]] | None] = SimpleQueue()
         self._threads = 0
         self._busy = 0
@@ -58,10 +58,13 @@ class Threads:
             call.value = function()
         except BaseException as error:  # raised again in the calling task
             call.error = error
-        self._timers.call_threadsafe(partial(self._end, call))
+        self._connection.loop.call_soon(partial(self._end, call))
         del call, function, work  # the exception's traceback has this frame, which may still run when it is freed
         return True
 
     def _end(self, call: Call) -> None:
         self._busy -= 1
-        call.end()
+        if call.on_end is None:
+            call.end()
+        else:  # it needs a task
+            self._connection.timers.call_threadsafe(call.end)

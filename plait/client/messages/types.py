@@ -246,6 +246,10 @@ class Leased(Received):
         """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
         self._settled = lost_settlement(self.lease, self._record.offset, "ack")
 
+    def _join(self, transaction: Any) -> bool:
+        """Return whether `transaction` may acknowledge the message. A worker's message remembers it."""
+        return True
+
     def _is_open(self) -> bool:
         """Return False once the message is settled, also by a later one's `up_to`, or a transaction has it."""
         return not self._settled and self.lease.is_open(self._record.offset)

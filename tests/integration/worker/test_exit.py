@@ -130,3 +130,24 @@ def test_port_that_is_in_use_is_reported(project):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert project.start(f"--http=127.0.0.1:{taken.getsockname()[1]}").wait(HANG_S) == 2
     assert "Cannot serve HTTP on" in project.log
+
+
+@pytest.mark.verify
+def test_long_job_that_has_seen_two_kills_holds_up_other_queues_only_briefly(project):
+    project.write("""
+    import plait.worker.isolation
+    plait.worker.isolation.ALONE_S = 0.2
+
+    app.queue("jobs")(lambda value: (report("started"), wait_for("never")))
+    app.queue("other")(lambda value: report("other"))
+    """)
+    project.publish("long")
+    for starts in 1, 2:
+        worker = project.start()
+        project.events("started", starts)
+        worker.kill()
+    project.start()
+    project.events("started", 3)
+    project.publish("one", queue="other")
+    project.events("other", 1)
+    assert "alone, after 2 crashes" in project.log

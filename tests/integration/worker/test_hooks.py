@@ -9,6 +9,7 @@ import pytest
 
 import plait
 from plait.worker import hooks
+from tests.integration.worker.serving import until
 
 
 def worker_with_handler():
@@ -126,3 +127,18 @@ def test_stop_abandons_a_hanging_startup_hook(plait_broker, is_async, caplog):
     app.run(drain_timeout_s=0.01)
     release.set()
     assert "A startup hook was abandoned" in caplog.text
+
+
+async def test_sync_shutdown_hook_ends_after_the_client_has_closed(plait_broker, caplog):
+    app, events = worker_with_handler(), []
+    app.on_startup(lambda: events.append("startup"))
+    app.on_shutdown(lambda: events.append("shutdown"))
+
+    async def serve(client):
+        with pytest.raises(plait.Closed):
+            await app.serve(client)
+
+    async with anyio.create_task_group() as tasks, plait_broker.connect() as client:
+        tasks.start_soon(serve, client)
+        await until(lambda: events)
+    assert (events, "abandoned" in caplog.text) == (["startup", "shutdown"], False)

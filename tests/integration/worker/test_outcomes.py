@@ -388,9 +388,8 @@ async def test_failure_after_the_handler_s_own_ack_promises_no_retry(client, cap
 
     await (await client.queue("jobs")).publish(b"one")
     async with serving(app, client):
-        await until(lambda: failures)
-    assert not failures[0].will_retry
-    assert "after it had settled that message" in caplog.text
+        await until(lambda: "it was already acknowledged" in caplog.text)
+    assert not failures
 
 
 async def test_outage_in_a_validator_is_an_ordinary_failure(client):

@@ -254,12 +254,32 @@ def test_handler_can_start_processes(project):
 
 def test_processes_end_with_a_killed_worker(project):
     """celery/celery#3084: the children went on, while other workers repeated their jobs."""
-    project.write(PID)
-    project.publish("wait")
+    project.write("""
+    @app.queue("jobs")
+    def handle(value):
+        report("pids", os.getpid(), subprocess.Popen(["sleep", "600"]).pid)
+        sum(range(10**15))  # holds the GIL
+    """)
+    project.publish("one")
     worker = project.start("--processes=1")
-    [pid] = project.events("pid", 1)
+    [pids] = project.events("pids", 1)
     worker.kill()
-    until(lambda: not is_running(pid))
+    until(lambda: not any(map(is_running, pids)))
+
+
+@pytest.mark.verify
+def test_handlers_take_turns_in_the_pool(project):
+    project.write("""
+    app.queue("jobs", concurrency=40)(lambda value: (report("ran", "bulk"), wait_for("release")))
+    app.queue("urgent")(lambda value: report("ran", "urgent"))
+    """)
+    project.publish(*["bulk"] * 40)
+    project.start("--processes=1")
+    project.events("ran", 1)
+    project.publish("one", queue="urgent")
+    until(project.client.queue("urgent").pending)
+    project.touch("release")
+    assert project.events("ran", 41).index("urgent") < 20
 
 
 def test_job_finishes_when_a_supervisor_signals_every_process(project):

@@ -66,15 +66,17 @@ class Driver:
         slots = sum(self.record.deployments[number].concurrency[handler.name] for number in self._workers)
         first = len(self._plan.jobs)
 
-        def are_full():
-            missing = slots - self._backlog(handler)  # on a busy machine, a probe can reach its time limit
-            self._publish(handler, [self._plan.probe(handler) for _ in range(missing)])
-            return (
-                most_at_once([call for call in calls_of(self._project.all_events()) if call.job >= first]) >= slots
-            )
+        def were_full():
+            if self._backlog(handler):
+                return False
+            probes = [call for call in calls_of(self._project.all_events()) if call.job >= first]
+            if most_at_once(probes) >= slots:
+                return True
+            # The last ones may have met a worker that was still starting, or had a stuck thread.
+            self._publish(handler, [self._plan.probe(handler) for _ in range(slots)])
+            return False
 
-        self._wait(are_full)
-        self._project.touch(f"probed-{handler.name}")
+        self._wait(were_full)
 
     def _inject(self, fault):
         number = self._random.choice(sorted(self._workers))

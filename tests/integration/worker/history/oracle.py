@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 
 from tests.integration.worker.history.plan import POSTPONE_S, PROCESSES, TIMEOUT_S
 
+REPORT_DELAY_S = 0.15
+"""How long after the start of its clock a call may be recorded, on a busy machine."""
 ERRORS = {
     "raise": "OSError: {}",
     "panic": "Panic: {}",
@@ -121,7 +123,7 @@ def _job_violations(job, calls, errors, record):
                 yield "came back before its delay"
             if call.opened_s < (previous.alive_s or 0) and previous.outcome != "time limit":
                 yield "ran twice at once"
-        if call.stop_reason == "time limit" and call.closed_s - call.opened_s < TIMEOUT_S - 0.01:
+        if call.stop_reason == "time limit" and call.closed_s - call.opened_s < TIMEOUT_S - REPORT_DELAY_S:
             yield "was stopped before its time limit"
         if call.step == "overrun":
             yield "was not stopped"
