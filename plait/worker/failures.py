@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import traceback
 from collections.abc import Iterator
+from contextlib import suppress
 from types import TracebackType
 
 import anyio
@@ -65,7 +67,12 @@ def application_traceback(error: BaseException) -> TracebackType | None:
 def free_variables(error: BaseException) -> None:
     """Drop the local variables of a failed attempt, which cycles would keep until the next garbage collection."""
     for each in _chain(error):
-        traceback.clear_frames(each.__traceback__)
+        for frame, _ in traceback.walk_tb(each.__traceback__):
+            # Several tasks can meet one exception, and before Python 3.13, `clear` closes a suspended coroutine.
+            has_returned = gc.is_tracked(frame)  # until then, its thread or coroutine owns the variables
+            if has_returned:
+                with suppress(RuntimeError):
+                    frame.clear()
 
 
 def _chain(error: BaseException) -> Iterator[BaseException]:

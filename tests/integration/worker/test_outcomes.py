@@ -419,3 +419,31 @@ async def test_max_deliveries_that_an_operator_lowers_keeps_the_error(client):
         await jobs.publish(b"0")
         assert "ZeroDivisionError" in (await dead_letter(client, "jobs.dead")).dead_letter_error
     assert [each.will_retry for each in failures] == [True, False]
+
+
+async def test_failure_leaves_other_tasks_alone_that_have_met_the_same_exception(client):
+    """A lost connection raises one exception in all its callers, and so does a future in all that await it."""
+    app, outage, steps = plait.Worker(), ConnectionError(), []
+    may_go_on = anyio.Event()
+
+    @app.queue("jobs", concurrency=2, max_attempts=1)
+    async def handle(text: str):
+        if text == "fails":
+            await until(lambda: steps)
+            raise outage
+        try:
+            raise outage
+        except ConnectionError:
+            steps.append("caught")
+        await may_go_on.wait()
+        steps.append("went on")
+
+    await (await client.queue("jobs")).publish_many(["recovers", "fails"])
+    async with serving(app, client):
+        await dead_letter(client, "jobs.dead")
+        await (await client.queue("jobs")).publish(b"\xff")  # it runs once the failed attempt has freed its slot
+        async with (await client.queue("jobs.dead")).consume() as dead:
+            while (await anext(dead)).value != b"\xff":
+                pass
+        may_go_on.set()
+        await until(lambda: len(steps) == 2)

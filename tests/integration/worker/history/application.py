@@ -9,6 +9,7 @@ import anyio
 import msgspec
 
 import plait
+import plait.blocking
 from tests.integration.worker.history.plan import POSTPONE_S, TIMEOUT_S, Deployment, Job
 
 OVERRUN_S = 30
@@ -67,13 +68,15 @@ def behave(job, attempt):
         raise errors[step]
 
 
-def blocking(job: Job, attempt: plait.Attempt):
+def blocking(job: Job, attempt: plait.Attempt, client: plait.blocking.Client):
     for _ in behave(job, attempt):
+        client.queue(f"{job.handler}.dead")  # so that faults meet requests in flight
         time.sleep(STEP_S)
 
 
-async def on_loop(job: Job, attempt: plait.Attempt):
+async def on_loop(job: Job, attempt: plait.Attempt, client: plait.Client):
     for _ in behave(job, attempt):
+        await client.queue(f"{job.handler}.dead")
         await anyio.sleep(STEP_S)
 
 
