@@ -13,6 +13,7 @@ import inspect
 import multiprocessing
 import os
 import signal
+import socket
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -28,6 +29,7 @@ from plait.worker.attempt import NotStarted, ProcessFailed
 from plait.worker.executors import Job
 from plait.worker.logs import logger
 from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
+from plait.worker.pool_pipe import AsyncPipe
 from plait.worker.registry import POOL_PROCESS_NAME
 from plait.worker.threads import Threads
 
@@ -38,31 +40,33 @@ START_RETRY_S = 5.0
 
 
 class _Child:
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: Setup, threads: Threads) -> None:
         context = multiprocessing.get_context("spawn")
+        ours, theirs = socket.socketpair()
         self.jobs = 0
-        self._pipe, theirs = context.Pipe()
+        self.pipe = AsyncPipe(ours)
         self.process = context.Process(target=pool_child.main, args=(theirs, setup), name=POOL_PROCESS_NAME)
+        self._threads = threads
         with theirs:
             self.process.start()
 
-    def exchange(self, *sent: object) -> Done | MessageCall:
-        """Send, and block until the process answers. Raises ProcessFailed."""
+    async def exchange(self, *sent: object) -> Any:
+        """Send, and return the process's answer. Raises ProcessFailed."""
         with suppress(EOFError, OSError):
             for message in sent:
-                self._pipe.send(message)
-            while self.process.is_alive() or self._pipe.poll():
-                if self._pipe.poll(EXIT_POLL_S):
-                    answer: Done | MessageCall = self._pipe.recv()
-                    return answer
-        self.process.join(EXIT_POLL_S)
+                await self.pipe.send(message)
+            return await self.pipe.receive()
+        await self.join(EXIT_POLL_S)
         raise ProcessFailed(f"its process {_describe_exit(self.process.exitcode)}")
 
-    def end(self) -> None:
-        """Block while the process runs its shutdown hooks and exits."""
+    async def end(self) -> None:
+        """Wait while the process runs its shutdown hooks and exits."""
         with suppress(OSError):
-            self._pipe.send(None)
-        self.process.join(hooks.SHUTDOWN_S)
+            await self.pipe.send(None)
+        await self.join(hooks.SHUTDOWN_S)
+
+    async def join(self, timeout_s: float) -> None:
+        await self._threads.run(partial(self.process.join, timeout_s))
 
     def kill(self) -> None:
         """Kill the process and the processes that it has started."""
@@ -85,6 +89,7 @@ class Pool:
         """Only one message of each handler waits for a process, so the handlers take turns."""
         self._waiting: set[anyio.CancelScope] = set()
         self._is_stopping = False
+        self._children: set[_Child] = set()
         self._idle: list[_Child] = []
         self._tasks: TaskGroup
 
@@ -93,12 +98,15 @@ class Pool:
         """Start the processes, and end them after the block. Raises what the application raises in them."""
         failure: BaseException | None = None
         async with anyio.create_task_group() as self._tasks:
+            watching = anyio.CancelScope()
+            self._tasks.start_soon(self._watch_exits, watching)
             try:
                 await self._start_all()
                 yield
             except Exception as error:  # raised below, without an exception group around it
                 failure = error
             finally:
+                watching.cancel()
                 with anyio.CancelScope(shield=True):
                     async with anyio.create_task_group() as endings:
                         while self._idle:
@@ -153,7 +161,7 @@ class Pool:
         raise NotStarted(0)
 
     async def _start_all(self) -> None:
-        starting = [_Child(self._setup) for _ in range(self.size)]
+        starting = [self._spawn() for _ in range(self.size)]
         try:
             while starting:
                 await self._wait_until_ready(starting[-1])
@@ -164,7 +172,7 @@ class Pool:
 
     async def _wait_until_ready(self, child: _Child) -> None:
         try:
-            ready = await self._threads.run(child.exchange)
+            ready = await child.exchange()
         except ProcessFailed as error:
             raise SettingInvalid(f"The pool cannot start: {error}, as its output may explain.") from None
         if ready.failure is not None:
@@ -178,7 +186,7 @@ class Pool:
                 return child
             await self._kill(child)
         try:
-            child = _Child(self._setup)
+            child = self._spawn()
             try:
                 await self._wait_until_ready(child)
             except BaseException:
@@ -204,7 +212,7 @@ class Pool:
             job.attempt.number,
         )
         while True:
-            answer = await self._threads.run(partial(child.exchange, sent))
+            answer: Done | MessageCall = await child.exchange(sent)
             if isinstance(answer, Done):
                 return answer
             sent = None
@@ -217,14 +225,30 @@ class Pool:
 
     async def _retire(self, child: _Child) -> None:
         try:
-            await self._threads.run(child.end)
+            await child.end()
         finally:
             await self._kill(child)  # a thread may keep it alive, and its own children may be left
 
     async def _kill(self, child: _Child) -> None:
         child.kill()
-        with anyio.move_on_after(hooks.SHUTDOWN_S, shield=True):  # the retry must not overlap with this attempt
-            await self._threads.run(child.process.join)
+        self._children.discard(child)
+        child.pipe.socket.close()
+        with anyio.CancelScope(shield=True):  # the retry must not overlap with this attempt
+            await child.join(hooks.SHUTDOWN_S)
+
+    def _spawn(self) -> _Child:
+        child = _Child(self._setup, self._threads)
+        self._children.add(child)
+        return child
+
+    async def _watch_exits(self, scope: anyio.CancelScope) -> None:
+        with scope:
+            while True:
+                await anyio.sleep(EXIT_POLL_S)
+                for child in self._children:
+                    if not child.process.is_alive():
+                        with suppress(OSError):
+                            child.pipe.socket.shutdown(socket.SHUT_RDWR)
 
 
 def _describe_exit(code: int | None) -> str:

@@ -8,6 +8,7 @@ import inspect
 import os
 import pickle
 import signal
+import socket
 import sys
 import threading
 from collections.abc import Callable, Mapping
@@ -15,7 +16,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing import parent_process
-from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, NoReturn, cast
 
@@ -31,15 +31,17 @@ from plait.worker.hooks import Hook
 from plait.worker.logs import log_to_stderr, logger
 from plait.worker.middleware import Middleware
 from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
+from plait.worker.pool_pipe import BlockingPipe
 from plait.worker.signals import handling_stop_signals
 
 _FORWARDED = ("ack", "nack", "reject", "extend", "ack_soon", "nack_soon", "reject_soon")
 
 
-def main(pipe: Connection, setup: Setup) -> None:
+def main(connected: socket.socket, setup: Setup) -> None:
+    pipe = BlockingPipe(connected)
     _end_with_parent()
     # A supervisor may signal all processes of a service. The worker then drains, and this process goes on.
-    with handling_stop_signals(lambda number: None), suppress(EOFError, BrokenPipeError):
+    with handling_stop_signals(lambda number: None), suppress(EOFError, ConnectionError):
         try:
             registry = setup.load()
             handlers = {source: registry.handler_of(source) for source in setup.sources}
@@ -58,11 +60,11 @@ def main(pipe: Connection, setup: Setup) -> None:
                 logger.exception("Hook %s failed", hook.name)
 
 
-def _serve(pipe: Connection, handlers: Mapping[str, Handler], middleware: Middleware, setup: Setup) -> None:
+def _serve(pipe: BlockingPipe, handlers: Mapping[str, Handler], middleware: Middleware, setup: Setup) -> None:
     connect = partial(blocking.connect, **setup.connect_arguments or {})
     client = connect()  # it connects on first use
     pid = os.getpid()
-    for work in iter(pipe.recv, None):
+    for work in iter(pipe.receive, None):
         if client._session.closed:  # by a handler
             client = connect()
         done = contextvars.copy_context().run(
@@ -151,7 +153,7 @@ def _memory_bytes() -> int:
 class _RemoteMessage:
     """Stands in for the async message, its consumer and its portal. The worker carries out each call."""
 
-    def __init__(self, pipe: Connection) -> None:
+    def __init__(self, pipe: BlockingPipe) -> None:
         self._pipe = pipe
         self._portal = self
 
@@ -167,7 +169,7 @@ class _RemoteMessage:
 
     def _forward(self, method: str, /, *args: Any, **kwargs: Any) -> None:
         self._pipe.send(MessageCall(method, args, kwargs))
-        failure: Failure | None = self._pipe.recv()
+        failure: Failure | None = self._pipe.receive()
         if failure is not None:
             raise failure.exception()
 

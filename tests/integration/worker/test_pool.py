@@ -150,6 +150,24 @@ def test_job_leaves_no_closed_client_or_context_variable_to_the_next(project):
     assert [each.text for each in project.client.queue("seen").peek()] == ["none", "none"]
 
 
+@pytest.mark.verify
+def test_large_payload_passes_and_a_death_is_noticed_although_a_fork_holds_the_pipe(project):
+    project.write("""
+    @app.queue("jobs", max_attempts=1)
+    def handle(value):
+        if value == b"die":
+            if not os.fork():
+                wait_for("never")
+            os._exit(3)
+        return value[::-1]
+    """)
+    project.publish("die")
+    project.start("--processes=1")
+    assert project.dead_letters(1) == {"die": "ProcessFailed: its process exited with code 3"}
+    large = os.urandom(900_000)
+    assert project.client.queue("jobs").request(large).value == large[::-1]
+
+
 def test_death_of_a_process_uses_an_attempt_of_its_job_alone(project):
     """celery/celery#1628 acknowledged the job, #2011 hung, and Bogdanp/dramatiq#213 retried it for ever."""
     project.write("""
