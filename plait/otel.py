@@ -30,7 +30,9 @@ from plait.client.transaction import Transaction
 from plait.version import __version__
 from plait.wire.reply_queues import REPLY_PREFIX
 from plait.worker.cron import TimerSource
-from plait.worker.processor import Processor, Run
+from plait.worker.outcomes import Outcomes
+from plait.worker.processor import Processor
+from plait.worker.run import Run
 from plait.worker.sources import SubscriptionSource
 
 Method = Callable[..., Any]
@@ -277,7 +279,7 @@ def _process(original: Method) -> Method:
 
 
 def _report(original: Method) -> Method:
-    async def report(self: Processor, run: Run, error: BaseException, **options: Any) -> None:
+    async def report(self: Outcomes, run: Run, error: BaseException, **options: Any) -> None:
         _record_error(trace.get_current_span(), error)
         await original(self, run, error, **options)
 
@@ -295,5 +297,5 @@ _WRAPPERS: Mapping[tuple[type, str], Callable[[Method], Method]] = {
     (Transaction, "commit"): _client_span("commit", lambda transaction: ""),
     (Queue, "request"): _client_span("request", lambda queue: queue.name),
     (Processor, "process"): _process,
-    (Processor, "_report"): _report,
+    (Outcomes, "_report"): _report,
 }

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
-from plait.client.messages.types import Leased, Message
+from plait.client.messages.types import Leased, Message, Received
 from plait.client.messages.values import JSON
 from plait.client.runtime.durations import Duration
 from plait.client.transaction import Transaction
@@ -46,6 +46,9 @@ class HandlerMessage(Leased):
     @property
     def is_unsettled(self) -> bool:
         return not self._settled
+
+    def read_only(self) -> Received:
+        return Received(self._record, self.partition, self.lease.tracker.namespace)
 
     def keep_after_abort(self) -> bool:
         """The worker settles it, so that the handler's backoff and error apply."""

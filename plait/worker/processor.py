@@ -1,152 +1,55 @@
-"""Makes one attempt at a message, and settles the message by its outcome.
-
-Rules:
-- A message is acknowledged only if its handler has returned, and was not told to stop.
-- It uses an attempt only for its own failure, which includes its time limit and the death of its process.
-"""
+"""Makes one attempt at a message, and measures it."""
 
 from __future__ import annotations
 
-import math
 import time
-from collections.abc import Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Any
 
-import anyio
-from anyio.abc import TaskGroup
-
-from plait.client.client import Client
-from plait.client.messages.types import Leased, Received
-from plait.client.queues.consumer import Consumer
-from plait.client.queues.replies import error_reply
-from plait.wire.errors import BadRequest, PlaitError, RecordTooLarge
-from plait.wire.headers.dead_letters import shorten_error
-from plait.worker.attempt import Attempt, NotStarted, NotUnderstood, Postpone, Reject, TimeLimitExceeded
-from plait.worker.calls import Call
-from plait.worker.decode_grace import DecodeGrace
+from plait.worker.attempt import Attempt, TimeLimitExceeded
 from plait.worker.executors import Executor, Job
-from plait.worker.failures import application_traceback, cause_of, free_variables, is_interruption, summary
-from plait.worker.hooks import HandlerFailure, Hook
+from plait.worker.failures import cause_of, free_variables, is_interruption
 from plait.worker.logs import logger
-from plait.worker.loop_portal import LoopPortal
-from plait.worker.messages import HandlerMessage, Refusal, reply_of
 from plait.worker.metrics import HandlerMetrics, Outcome, has_prometheus
 from plait.worker.middleware import Middleware
-from plait.worker.pacing import Pacing
+from plait.worker.outcomes import Outcomes
 from plait.worker.registry import Plan
-from plait.worker.sources import QueueSource
+from plait.worker.run import Run, Surroundings
 from plait.worker.stopper import Stopper
-from plait.worker.threads import Threads
-
-LIMIT_AGE_MAX_S = 1.0
-_UNSEEN_FAILURES = (
-    "It may have crashed the worker, outlasted its lease, or been requeued by a nack or an aborted transaction."
-)
-
-
-@dataclass(slots=True)
-class Run:
-    """A delivery that has a slot."""
-
-    consumer: Consumer
-    message: HandlerMessage
-    tasks: TaskGroup
-    number: int = 1
-    """The number of the attempt."""
-    calls: list[Call] = field(default_factory=list)
-    """The threads and the task that the attempt has started."""
-    name: str = ""
-    """The handler's or the task's."""
-    began_s: float = field(default_factory=time.monotonic)
-    is_running: bool = False
-    waited_s: float | None = None
-    """From when the message was due until its first attempt began."""
-
-
-@dataclass(frozen=True, slots=True)
-class Surroundings:
-    """What all handlers of a running worker share."""
-
-    client: Client
-    portal: LoopPortal
-    threads: Threads
-    error_hooks: Sequence[Hook]
 
 
 class Processor:
     def __init__(
-        self,
-        around: Surroundings,
-        plan: Plan,
-        concurrency: int,
-        middleware: Middleware,
-        executor: Executor,
+        self, around: Surroundings, plan: Plan, outcomes: Outcomes, middleware: Middleware, executor: Executor
     ) -> None:
         registration = plan.registration
-        source = registration.source
-        policy = registration.policy
-        self.client = around.client
-        self.source = source
         self.name = plan.handler.name
-        self.max_attempts = policy.max_attempts
-        self.backoff_s = policy.backoff_s
-        self._limit_read_s = -math.inf
-        self._task_name = registration.task_name
-        self._pacing = Pacing(concurrency)
+        self.source = registration.source
+        self.outcomes = outcomes
         self._around = around
+        self._task_name = registration.task_name
+        self._timeout_s = registration.policy.timeout_s
         self._environment = around.client._connection.environment
-        self._source_name = str(source)
+        self._source_name = str(self.source)
         self._runs_on_loop = plan.handler.wraps_async and not plan.is_pooled
-        self._policy = policy
         self._middleware = middleware
         self._executor = executor
-        self._decode_grace = DecodeGrace(policy.decode_grace_s)
         self._metrics_of = cache(partial(HandlerMetrics, source=self._source_name)) if has_prometheus() else None
         if self._metrics_of is not None and self._task_name is None:
             self._metrics_of(self.name)  # so that its series start at 0
-
-    def limit_attempts(self, max_deliveries: int | None) -> None:
-        wanted = self._policy.max_attempts
-        limit = min(wanted, max_deliveries or wanted)
-        if limit < wanted and limit != self.max_attempts:
-            logger.warning(
-                "max_attempts is %d, but %s has max_deliveries=%d. The lower limit applies.",
-                *(wanted, self.source, limit),
-            )
-        self.max_attempts = limit
 
     async def process(self, run: Run) -> None:
         """Raises PlaitError if the message cannot be settled."""
         run.name = (self._task_name and self._task_name(run.message)) or self.name
         outcome: Outcome = "interrupted"
         try:
-            outcome = await self._process(run)
+            outcome = await self.outcomes.give_up_if_exhausted(run) or await self._attempt(run)
         finally:
             if self._metrics_of is not None:
                 self._metrics_of(run.name).count(outcome, run.waited_s)
 
-    def time_left_s(self, message: Leased) -> float:
-        """Return how much longer a requester waits, by the local clock. Infinite if this is not a request."""
-        ttl_ms = message.delivery.ttl_ms if message.reply_to and isinstance(self.source, QueueSource) else None
-        return (message.timestamp_ms + ttl_ms - self._environment.wall_ms()) / 1000 if ttl_ms else math.inf
-
-    def describe(self, message: Leased) -> str:
-        return f"message {message.partition}:{message.offset} of {self.source}"
-
-    async def _process(self, run: Run) -> Outcome:
-        message = run.message
-        if run.number > self.max_attempts:
-            await self._read_limit()
-        if run.number > self.max_attempts:
-            run.number -= 1
-            text = f"No attempts left after {run.number}. {_UNSEEN_FAILURES}"
-            logger.error("Dead-lettering %s: %s", self.describe(message), text)
-            await self._report(run, Reject(text), will_retry=False)
-            return await self._give_up(message, text)
-        attempt = Attempt(run.name, self._source_name, self._read_only(message), run.number)
+    async def _attempt(self, run: Run) -> Outcome:
+        attempt = Attempt(run.name, self._source_name, run.message.read_only(), run.number)
         stopper = Stopper(attempt, run.calls)
         try:
             result = await self._call(run, attempt, stopper)
@@ -156,26 +59,22 @@ class Processor:
                 raise
             try:
                 if not attempt.should_stop:
-                    return await self._on_exception(run, cause_of(error))
+                    return await self.outcomes.on_exception(run, cause_of(error))
             finally:
                 free_variables(error)
         if attempt.should_stop:
             return await self._on_stopped(run, attempt, stopper)
-        if message.refusal is not None:
-            return await self._on_refusal(run, message.refusal)
-        if message.was_aborted and message.is_unsettled:
-            await message.nack(self._retry_delay_s(run))
-            return "retried"
-        message.is_left_to_transaction = True
-        return await self._on_success(run, result)
+        return await self.outcomes.on_return(run, result)
 
     async def _call(self, run: Run, attempt: Attempt, stopper: Stopper) -> Any:
         begin = partial(self._begin, run)
-        job = Job(attempt, run.message, self.client, self._around.portal, begin, stopper.off_the_clock, run.calls)
+        job = Job(
+            attempt, run.message, self._around.client, self._around.portal, begin, stopper.off_the_clock, run.calls
+        )
         execute = partial(self._middleware.around_execution, attempt, partial(self._executor, job))
         stop_watching = run.consumer.watch_lease(run.message, partial(stopper.stop, "lease lost"))
         try:
-            return await stopper.run(execute, run.tasks, self._policy.timeout_s)
+            return await stopper.run(execute, run.tasks, self._timeout_s)
         finally:
             stop_watching()
             if self._metrics_of is not None and run.is_running:
@@ -195,137 +94,20 @@ class Processor:
             due_ms = max(delivery.deliver_at_ms, message.timestamp_ms + (delivery.delay_ms or 0))
             run.waited_s = max(0, self._environment.wall_ms() - due_ms) / 1000
 
-    async def _read_limit(self) -> None:
-        """An operator may have changed `max_deliveries`, at which the broker would drop the failure's text."""
-        if time.monotonic() - self._limit_read_s > LIMIT_AGE_MAX_S:
-            with suppress(PlaitError):
-                self.limit_attempts((await self.source.declare(self.client)).settings.get("max_deliveries"))
-            self._limit_read_s = time.monotonic()
-
-    # Outcomes
-
-    async def _on_success(self, run: Run, result: Any) -> Outcome:
-        if run.message.reply_to:
-            try:
-                await self.client._replies.reply(run.message, reply_of(result))
-            except (TypeError, ValueError, RecordTooLarge) as error:
-                return await self._on_failure(run, Reject(f"cannot send the result as a reply: {error}"))
-        await run.message.ack()
-        return "done"
-
-    async def _on_refusal(self, run: Run, refusal: Refusal) -> Outcome:
-        """Complete the handler's own nack or reject, which it may not have awaited."""
-        try:
-            await refusal.settle()
-        except (TypeError, BadRequest) as error:  # invalid arguments
-            return await self._on_failure(run, error)
-        if refusal.error is None:
-            return "retried"
-        await self.client._replies.reply(run.message, error_reply(shorten_error(refusal.error)))
-        return "dead"
-
     async def _on_stopped(self, run: Run, attempt: Attempt, stopper: Stopper) -> Outcome:
-        described = self.describe(run.message)
         if not await stopper.has_ended():
+            stacks = "".join(call.stack() for call in run.calls)
             logger.error(
                 "%s cannot be stopped on %s (%s), and keeps its slot. To have it killed, run it in a process.\n%s",
-                *(run.name, described, attempt.stop_reason, "".join(call.stack() for call in run.calls)),
+                *(run.name, self.outcomes.describe(run.message), attempt.stop_reason, stacks),
             )
         if attempt.stop_reason != "time limit":
-            await self._end_transaction(run.message)
-            logger.warning("The lease of %s was lost, so %s was stopped", described, run.name)
-            return "interrupted"
-        error = TimeLimitExceeded(f"it ran for over {self._policy.timeout_s:g} s")
+            return await self.outcomes.on_lost_lease(run)
         in_thread = next((call.error for call in run.calls if call.thread_id), None)
         ending = stopper.cancellation if self._runs_on_loop else in_thread
+        error = TimeLimitExceeded(f"it ran for over {self._timeout_s:g} s")
+        error.__traceback__ = ending.__traceback__ if ending else None
         try:
-            error.with_traceback(ending.__traceback__ if ending else None)
-            return await self._settled_otherwise(run, error) or await self._on_failure(run, error)
+            return await self.outcomes.on_time_limit(run, error)
         finally:
             free_variables(error)
-
-    async def _on_exception(self, run: Run, error: BaseException) -> Outcome:
-        message = run.message
-        if isinstance(error, NotStarted):
-            await run.consumer.postpone(message, error.delay_s)
-            return "interrupted"
-        if outcome := await self._settled_otherwise(run, error):
-            return outcome
-        delay_s = error.delay_s if isinstance(error, Postpone) else None
-        if isinstance(error, NotUnderstood) and not message.reply_to:  # a requester gets the error at once
-            position = message.partition, message.offset
-            is_new = not self._decode_grace.has_seen(position)
-            delay_s = self._decode_grace.delay_s(position, anyio.current_time())
-            if is_new and delay_s is not None:
-                logger.warning("Leaving %s to a newer worker for now: %s", self.describe(message), error)
-        if delay_s is None:
-            return await self._on_failure(run, error)
-        if delay_s >= self.time_left_s(message):
-            return await self._on_failure(run, Reject(f"postponed by {delay_s:g} s, beyond the request's timeout"))
-        return await self._postpone(run, delay_s)
-
-    async def _postpone(self, run: Run, delay_s: float) -> Outcome:
-        sent_s = time.monotonic()
-        if not run.message.reply_to:
-            delay_s = self._pacing.delay_s(delay_s, sent_s)
-        await run.consumer.postpone(run.message, delay_s)
-        round_trip_s = time.monotonic() - sent_s  # the next delivery takes about as long again
-        self._pacing.charge(run.began_s, sent_s - run.began_s + 2 * round_trip_s)
-        return "postponed"
-
-    async def _settled_otherwise(self, run: Run, error: BaseException) -> Outcome | None:
-        """Return the outcome of a failed attempt whose message the worker can no longer retry or dead-letter."""
-        message = run.message
-        in_transaction = await self._end_transaction(message)
-        outcome: Outcome
-        if in_transaction == "unknown" or (in_transaction != "committed" and not message.has_lease):
-            outcome, fate = "interrupted", "it may be handled again"
-        elif message.is_unsettled:
-            return None
-        elif message.refusal is not None:
-            outcome, fate = await self._on_refusal(run, message.refusal), "its own nack or reject stands"
-        elif in_transaction == "aborted":
-            outcome, fate = "retried", "its aborted transaction has requeued it"
-        else:
-            outcome, fate = "done", "it was already acknowledged"
-            await self.client._replies.reply(message, error_reply(summary(error)))
-        exc_info = (type(error), error, application_traceback(error))
-        logger.error("%s failed on %s; %s", run.name, self.describe(message), fate, exc_info=exc_info)
-        return outcome
-
-    async def _end_transaction(self, message: HandlerMessage) -> str | None:
-        """Abort the transaction that was to acknowledge the message, if it is open. Return its outcome."""
-        message.has_attempt_ended = True
-        return None if message.transaction is None else await message.transaction._conclude()
-
-    async def _on_failure(self, run: Run, error: BaseException) -> Outcome:
-        message = run.message
-        delay_s = self._retry_delay_s(run)
-        await self._read_limit()
-        failed = f"{run.name} failed on {self.describe(message)}, attempt {run.number} of {self.max_attempts}"
-        exc_info = (type(error), error, application_traceback(error))
-        if isinstance(error, Reject) or run.number >= self.max_attempts or delay_s >= self.time_left_s(message):
-            logger.error("%s; dead-lettering it", failed, exc_info=exc_info)
-            await self._report(run, error, will_retry=False)
-            return await self._give_up(message, summary(error))
-        logger.warning("%s; retrying in %.3g s", failed, delay_s, exc_info=exc_info)
-        await self._report(run, error, will_retry=True)
-        await message.nack(delay_s)
-        return "retried"
-
-    async def _report(self, run: Run, error: BaseException, *, will_retry: bool) -> None:
-        failure = HandlerFailure(error, self._read_only(run.message), self._source_name, run.number, will_retry)
-        for hook in self._around.error_hooks:
-            await hook.call_or_log(self.client, self._around.threads, failure)
-
-    async def _give_up(self, message: Leased, error: str) -> Outcome:
-        await self.source.declare(self.client)  # it may have lost its dead-letter queue
-        await message.reject(error=error)
-        await self.client._replies.reply(message, error_reply(error))
-        return "dead"
-
-    def _retry_delay_s(self, run: Run) -> float:
-        return self._policy.delay_s(run.number, self._environment.random.random())
-
-    def _read_only(self, message: Leased) -> Received:
-        return Received(message._record, message.partition, self.client._connection.namespace)

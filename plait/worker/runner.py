@@ -14,7 +14,8 @@ from plait.wire.errors import LeaseLost, NotFound, PlaitError, Unavailable
 from plait.worker.isolation import CRASHES_MIN, Isolation
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage
-from plait.worker.processor import Processor, Run
+from plait.worker.processor import Processor
+from plait.worker.run import Run
 from plait.worker.slots import Slots
 from plait.worker.sources import Declared
 
@@ -29,7 +30,8 @@ class Runner:
         """`isolation` is None for a handler in the pool, whose crashes end only its own process."""
         self.processor = processor
         self.slots = slots
-        self._client = processor.client
+        self._outcomes = processor.outcomes
+        self._client = processor.outcomes.client
         self._source = processor.source
         self._isolation = isolation
         self._declared: Declared
@@ -63,16 +65,15 @@ class Runner:
 
     async def _open(self) -> Consumer:
         source = self._source
-        processor = self.processor
         self._declared = await source.declare(self._client)
         settings = self._declared.settings
-        processor.limit_attempts(settings.get("max_deliveries"))
+        self._outcomes.limit_attempts(settings.get("max_deliveries"))
         consumer = await source.consume(self._client, self.slots.count)
         await consumer.start()
         is_routed = settings.get("dead_letter_exchange") is not None
         logger.info(
             "%s is consuming %s (concurrency %d, max attempts %d, dead letters go to %s)",
-            *(processor.name, source, self.slots.count, processor.max_attempts),
+            *(self.processor.name, source, self.slots.count, self._outcomes.max_attempts),
             "its exchange" if is_routed else settings.get("dead_letter") or source.dead_letter,
         )
         return consumer
@@ -109,7 +110,7 @@ class Runner:
     async def _next(self, consumer: Consumer) -> Leased:
         """Return the next message, skipping requests that expired in the prefetch buffer."""
         while ready := consumer.take_ready(1):
-            if self.processor.time_left_s(ready[0]) > 0 or ready[0].offset == self._released:
+            if self._outcomes.time_left_s(ready[0]) > 0 or ready[0].offset == self._released:
                 return ready[0]
             # The broker's clock decides. If it delivers the request again, the request has not expired.
             self._released = ready[0].offset
@@ -127,13 +128,13 @@ class Runner:
             await self._run_once_here(run)
         except LeaseLost:
             logger.warning(
-                "The lease of %s was lost, so it may be handled again", self.processor.describe(message)
+                "The lease of %s was lost, so it may be handled again", self._outcomes.describe(message)
             )
         except PlaitError as error:
             logger.warning(
-                "Cannot settle %s, so it may be handled again: %s", self.processor.describe(message), error
+                "Cannot settle %s, so it may be handled again: %s", self._outcomes.describe(message), error
             )
-            message.nack_soon(self.processor.backoff_s)
+            message.nack_soon(self._outcomes.backoff_s)
         finally:
             run.consumer.release_soon(message)  # if cancelled before settling: not the message's failure
             self.slots.give_back(message, run.calls)
@@ -163,11 +164,11 @@ class Runner:
             else:
                 raise lease_lost(message.partition, message.offset, "ack")
         isolation = self._isolation
-        if isolation is None or crashes < CRASHES_MIN or run.number > self.processor.max_attempts:
+        if isolation is None or crashes < CRASHES_MIN or run.number > self._outcomes.max_attempts:
             await self.processor.process(run)
         elif isolation.is_taken:
             await run.consumer.postpone(message, BUSY_DELAY_S)
         else:
-            logger.warning("Running %s alone, after %d crashes", self.processor.describe(message), crashes)
+            logger.warning("Running %s alone, after %d crashes", self._outcomes.describe(message), crashes)
             async with isolation.alone(crashes, run.tasks):
                 await self.processor.process(run)

@@ -22,8 +22,10 @@ from plait.worker.isolation import Isolation
 from plait.worker.logs import logger
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.middleware import Middleware
-from plait.worker.processor import Processor, Surroundings
+from plait.worker.outcomes import Outcomes
+from plait.worker.processor import Processor
 from plait.worker.registry import Plan, Registry
+from plait.worker.run import Surroundings
 from plait.worker.runner import Runner
 from plait.worker.slots import Slots
 from plait.worker.threads import Threads
@@ -162,7 +164,8 @@ class Service:
             concurrency = policy.concurrency or self._pool.size
         slots = Slots(concurrency)
         self._isolation.slots.append(slots)
-        processor = Processor(around, plan, concurrency, middleware, executor)
+        outcomes = Outcomes(around, registration.source, policy, concurrency)
+        processor = Processor(around, plan, outcomes, middleware, executor)
         return Runner(processor, slots, None if plan.is_pooled else self._isolation)
 
     async def _run_handlers(self) -> None:
