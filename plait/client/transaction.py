@@ -96,6 +96,8 @@ class Transaction:
         self._ended = False
         self._committing = False
         """Whether the commit has started, after which no operation may be added."""
+        self._is_locking = False
+        """Whether acks have been sent, so that an abort may requeue their messages."""
         self._outcome: Outcome | None = None
         self._concluded = anyio.Event()
         self._was_taken_over = False
@@ -373,6 +375,7 @@ class Transaction:
             settlement = Settlement(partition, "ack")  # only to merge the offsets into ranges
             for message in messages:
                 settlement.add(message.lease.lease_id, message.offset, message.offset)
+            self._is_locking = True
             for ranges in settlement.frames(TAKE_RANGES_MAX):
                 await self._lock_ranges(source, [(lease_id, first, last) for lease_id, first, last in ranges])
             for message in messages:
@@ -431,7 +434,7 @@ class Transaction:
         self._ended = True
         for message in self._unsent_acks:
             # `keep_after_abort` is True for a `Worker`'s message. The worker nacks it, with its own retry delay.
-            if isinstance(message, Leased) and message.keep_after_abort():
+            if isinstance(message, Leased) and not self._is_locking and message.keep_after_abort():
                 self._all_acks = [acked for acked in self._all_acks if acked is not message]
             else:
                 message.lease.tracker.settle(message.lease, message.offset, "return")

@@ -110,7 +110,7 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Atte
         if isawaitable(value):  # also from an async function behind a sync decorator
             # Task.call would run it in a thread that is joined at exit, and so outlast the drain timeout.
             value = asyncio.run(_await_until_stopped(value, attempt))
-        attempt.raise_if_stopped()
+        attempt._check_not_stopped()
         checked(value)
     except Postpone:
         finish(base.TaskResultStatus.READY)

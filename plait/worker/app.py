@@ -251,7 +251,10 @@ class Worker:
             anyio.run(main, backend=backend)
 
     def stop(self) -> None:
-        """Take no more messages, and end `serve` or `run` after the running handlers. Thread- and signal-safe."""
+        """Take no more messages, and end `serve` or `run` after the running handlers. Thread- and signal-safe.
+
+        If the worker is not running, this ends its next run, which may be just about to start.
+        """
         self._stopping = True
 
     async def _serve(self, client: Client, settings: ServiceSettings) -> None:

@@ -15,7 +15,7 @@ StopReason = Literal["time limit", "lease lost", "shutdown"]
 class Attempt:
     """One call of a handler. Middleware gets it, and so does a parameter annotated `plait.Attempt`."""
 
-    __slots__ = ("_stopped", "handler", "message", "number", "source", "stop_reason")
+    __slots__ = ("_request", "_stopped", "handler", "message", "number", "source", "stop_reason")
 
     def __init__(self, handler: str, source: str, message: Received, number: int) -> None:
         self.handler = handler
@@ -27,26 +27,41 @@ class Attempt:
         self.number = number
         """The number of the attempt, from 1."""
         self.stop_reason: StopReason | None = None
-        """Why the handler should stop, if it should. Its result is then ignored."""
+        """Why the attempt was stopped, if it was. Its result is then ignored."""
+        self._request: StopReason | None = None
         self._stopped = threading.Event()
 
     @property
     def should_stop(self) -> bool:
-        """Whether the time limit has passed, the lease is lost, or the drain timeout has ended."""
+        """Whether the time limit has passed, the lease is lost, or the drain timeout has ended.
+
+        A handler that has seen True counts as stopped, whatever it returns.
+        """
+        if self._request is not None:
+            self._stop(self._request)
         return self.stop_reason is not None
 
     def raise_if_stopped(self) -> None:
         """Raise `Stopped` if the handler should stop, which also rolls back the `with` blocks around the call."""
-        if self.stop_reason is not None:
+        if self.should_stop:
             raise Stopped(self.stop_reason)
 
     def wait_for_stop(self, timeout_s: Duration) -> bool:
         """Block for `timeout_s` seconds, or until the handler should stop. Return whether it should."""
-        return self._stopped.wait(seconds(timeout_s))
+        return self._stopped.wait(seconds(timeout_s)) and self.should_stop
+
+    def _ask_to_stop(self, reason: StopReason) -> None:
+        """A handler that finishes without noticing has still done its job."""
+        self._request = self._request or reason
+        self._stopped.set()
 
     def _stop(self, reason: StopReason) -> None:
         self.stop_reason = self.stop_reason or reason
         self._stopped.set()
+
+    def _check_not_stopped(self) -> None:
+        if self.stop_reason is not None:
+            raise Stopped(self.stop_reason)
 
 
 class Reject(Exception):

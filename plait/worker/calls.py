@@ -13,9 +13,10 @@ import anyio
 class Call:
     """The code keeps running if the task that waits for it is cancelled."""
 
-    __slots__ = ("ended", "error", "on_end", "thread_id", "value")
+    __slots__ = ("ended", "error", "is_in_thread", "on_end", "thread_id", "value")
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_in_thread: bool) -> None:
+        self.is_in_thread = is_in_thread
         self.ended = anyio.Event()
         self.on_end: Callable[[], None] | None = None
         self.thread_id = 0

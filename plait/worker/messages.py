@@ -40,6 +40,11 @@ class HandlerMessage(Leased):
         """Whether the handler has returned before its transaction has ended."""
 
     @property
+    def is_committing(self) -> bool:
+        transaction = self.transaction
+        return transaction is not None and transaction._committing and transaction._outcome is None
+
+    @property
     def has_lease(self) -> bool:
         return self.lease.end_s(self.offset) != -math.inf
 

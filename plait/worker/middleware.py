@@ -60,14 +60,14 @@ class Middleware:
 
 def _unless_stopped(attempt: Attempt, call: Callable[[], Any]) -> Any:
     result = call()
-    attempt.raise_if_stopped()
+    attempt._check_not_stopped()
     return result
 
 
 async def _await_unless_stopped(attempt: Attempt, call: AsyncCall) -> Any:
-    attempt.raise_if_stopped()  # middleware may have swallowed the cancellation
+    attempt._check_not_stopped()  # middleware may have swallowed the cancellation
     result = await call()
-    attempt.raise_if_stopped()
+    attempt._check_not_stopped()
     return result
 
 

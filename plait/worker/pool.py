@@ -161,6 +161,7 @@ class Pool:
         raise NotStarted(0)
 
     async def _start_all(self) -> None:
+        logger.info("Starting the pool's %d processes, which import the application and run its hooks", self.size)
         starting = [self._spawn() for _ in range(self.size)]
         try:
             while starting:

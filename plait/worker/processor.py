@@ -50,7 +50,7 @@ class Processor:
 
     async def _attempt(self, run: Run) -> Outcome:
         attempt = Attempt(run.name, self._source_name, run.message.read_only(), run.number)
-        stopper = Stopper(attempt, run.calls)
+        stopper = Stopper(attempt, run)
         try:
             result = await self._call(run, attempt, stopper)
         except BaseException as error:  # a handler's failure must not stop the worker
@@ -58,11 +58,11 @@ class Processor:
                 attempt._stop("shutdown")
                 raise
             try:
-                if not attempt.should_stop:
+                if attempt.stop_reason is None:
                     return await self.outcomes.on_exception(run, cause_of(error))
             finally:
                 free_variables(error)
-        if attempt.should_stop:
+        if attempt.stop_reason is not None:
             return await self._on_stopped(run, attempt, stopper)
         return await self.outcomes.on_return(run, result)
 
@@ -103,7 +103,7 @@ class Processor:
             )
         if attempt.stop_reason != "time limit":
             return await self.outcomes.on_lost_lease(run)
-        in_thread = next((call.error for call in run.calls if call.thread_id), None)
+        in_thread = next((call.error for call in run.calls if call.is_in_thread), None)
         ending = stopper.cancellation if self._runs_on_loop else in_thread
         error = TimeLimitExceeded(f"it ran for over {self._timeout_s:g} s")
         error.__traceback__ = ending.__traceback__ if ending else None

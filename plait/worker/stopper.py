@@ -1,4 +1,8 @@
-"""Stops one attempt at its time limit, or when its lease is lost."""
+"""Stops one attempt at its time limit, or when its lease is lost.
+
+Rule: work that has been completed is not repeated. So a thread or a commit, which cannot be interrupted,
+is only asked to stop at first.
+"""
 
 from __future__ import annotations
 
@@ -15,31 +19,32 @@ from plait.client.runtime.event_loop import on_asyncio
 from plait.worker.attempt import Attempt, StopReason
 from plait.worker.calls import Call
 from plait.worker.failures import is_interruption
+from plait.worker.run import Run
 
 CLEANUP_S = 5.0
-"""How long a cancelled asyncio handler may still await, for example to roll back. Then each await is cancelled."""
+"""How long an attempt may still take to finish or to roll back. Then each of its awaits is cancelled."""
 STUCK_S = 1.0
-"""How long a thread, or a coroutine after its cleanup, gets to end before its message is retried."""
+"""How much longer it gets to end before its message is retried."""
 
 
 class Stopper:
-    __slots__ = ("_asyncio_timeout", "_attempt", "_calls", "_scope", "_timer", "cancellation")
+    __slots__ = ("_asyncio_timeout", "_attempt", "_calls", "_message", "_scope", "_timer", "cancellation")
 
-    def __init__(self, attempt: Attempt, calls: list[Call]) -> None:
-        """`calls` has the attempt's threads. Its task, if it has one, is added."""
+    def __init__(self, attempt: Attempt, run: Run) -> None:
         self.cancellation: BaseException | None = None
         """What ended the coroutine after `stop`. Its traceback shows where that was waiting."""
         self._attempt = attempt
-        self._calls = calls
+        self._calls = run.calls
+        self._message = run.message
         self._scope = anyio.CancelScope()
         self._asyncio_timeout: asyncio.Timeout | None = None
         self._timer: anyio.CancelScope | None = None
 
     async def run(self, function: Callable[[], Awaitable[Any]], tasks: TaskGroup, timeout_s: float | None) -> Any:
-        """After `stop`, neither the result nor the exception means anything."""
+        """If the attempt gets a `stop_reason`, neither the result nor the exception means anything."""
         if timeout_s is None:
             return await self._run_stoppably(function)
-        call = Call()  # in a task of its own, because a coroutine can shield itself from being cancelled
+        call = Call(is_in_thread=False)  # in a task of its own, because a coroutine can shield itself
         self._calls.append(call)
         tasks.start_soon(self._run_call, function, call, timeout_s)
         with anyio.CancelScope() as self._timer:
@@ -48,7 +53,11 @@ class Stopper:
             self.stop("time limit")
             with anyio.move_on_after(CLEANUP_S):
                 await call.ended.wait()
-        return await call.result() if call.ended.is_set() else None
+        if call.ended.is_set():
+            return await call.result()
+        self._attempt._stop("time limit")
+        self._scope.cancel()
+        return None
 
     @contextmanager
     def off_the_clock(self) -> Iterator[None]:
@@ -65,17 +74,24 @@ class Stopper:
             timer.deadline = anyio.current_time() + left_s
 
     def stop(self, reason: StopReason) -> None:
-        if self._attempt.should_stop:
+        if self._attempt.stop_reason is not None:
             return
-        self._attempt._stop(reason)
         if self._timer is not None:
             self._timer.cancel()
+        if reason == "time limit" and self._may_finish():
+            self._attempt._ask_to_stop(reason)
+            return
+        self._attempt._stop(reason)
         if self._asyncio_timeout is None:
             self._scope.cancel()
         else:  # asyncio's libraries expect one cancellation, and leak connections if their cleanup gets another
             now_s = asyncio.get_running_loop().time()
             self._asyncio_timeout.reschedule(now_s)
             self._scope.deadline = now_s + CLEANUP_S
+
+    def _may_finish(self) -> bool:
+        is_in_thread = any(call.is_in_thread and not call.ended.is_set() for call in self._calls)
+        return is_in_thread or self._message.is_committing
 
     async def has_ended(self) -> bool:
         """Wait briefly for the threads and the task of a stopped attempt."""
@@ -97,7 +113,7 @@ class Stopper:
             call.end()
 
     async def _run_stoppably(self, function: Callable[[], Awaitable[Any]]) -> Any:
-        if self._attempt.should_stop:
+        if self._attempt.stop_reason is not None:
             return None
         with self._scope:
             if not on_asyncio():
@@ -112,6 +128,6 @@ class Stopper:
         try:
             return await function()
         except BaseException as error:
-            if self._attempt.should_stop:
+            if self._attempt.stop_reason is not None:
                 self.cancellation = error
             raise

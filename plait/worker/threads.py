@@ -32,7 +32,7 @@ class Threads:
             threading.Thread(target=self._work, name=f"{self._name}-{self._threads}", daemon=True).start()
             self._threads += 1
         self._busy += 1
-        call = Call()
+        call = Call(is_in_thread=True)
         self._calls.put((call, partial(contextvars.copy_context().run, function)))
         return call
 

@@ -50,6 +50,9 @@ from django.db import connection
 from plait.django.worker import create_worker
 from shop.tasks import report
 
+import plait.worker.stopper
+plait.worker.stopper.CLEANUP_S = 0.2
+
 app = create_worker(timeout_s=1, max_attempts=1)
 opened = []
 

@@ -80,6 +80,9 @@ async def test_two_workers_in_one_process_share_the_metrics(client):
 
 def test_health_follows_a_stuck_thread_and_the_drain(project):
     project.write("""
+    import plait.worker.stopper
+    plait.worker.stopper.CLEANUP_S = plait.worker.stopper.STUCK_S = 0.01
+
     app.queue("stuck", timeout_s=0.01, max_attempts=1)(lambda value: wait_for("unstick"))
     app.queue("jobs")(lambda value: (report("started"), wait_for("release")))
     """)

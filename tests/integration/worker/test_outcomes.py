@@ -173,6 +173,20 @@ async def test_time_limit_leaves_out_the_wait_for_a_slot(client):
         await until(lambda: len(done) == 20)
 
 
+async def test_thread_that_finishes_late_without_noticing_is_not_repeated(client):
+    jobs, app, commits = await client.queue("jobs"), plait.Worker(), []
+
+    @app.middleware
+    def transaction(attempt):
+        yield
+        commits.append(attempt.number)
+
+    app.queue("jobs", timeout_s=0.01, max_attempts=1)(lambda value: time.sleep(0.2))
+    async with serving(app, client):
+        await jobs.request(b"one")
+    assert (commits, (await jobs.backlog()).records) == ([1], 0)
+
+
 async def test_thread_that_fails_after_its_time_limit_leaves_the_worker_whole(client):
     """Bogdanp/dramatiq#445: each such job cost the worker a thread."""
     jobs, app, done = await client.queue("jobs"), plait.Worker(), []

@@ -12,6 +12,7 @@ from tests.integration.worker.serving import FAST, HANG_S, dead_letter, serving,
 
 @pytest.mark.parametrize("acks_late", [False, True])
 async def test_stuck_thread_loses_its_transaction_and_its_message(client, monkeypatch, acks_late):
+    monkeypatch.setattr("plait.worker.stopper.CLEANUP_S", 0.01)
     monkeypatch.setattr("plait.worker.stopper.STUCK_S", 0.01)
     app, release, errors = plait.Worker(), threading.Event(), []
     out = await client.queue("out")
@@ -105,3 +106,22 @@ async def test_message_returns_if_a_transaction_that_outlives_the_handler_aborts
         await shared.abort()
         await until(lambda: len(deliveries) == 2)
     assert deliveries == [1, 2]
+
+
+async def test_time_limit_lets_a_commit_finish(client, monkeypatch):
+    jobs, app, failures, lock_acks = await client.queue("jobs"), plait.Worker(), [], plait.Transaction._lock_acks
+    app.on_error(failures.append)
+
+    async def lock_slowly(transaction):
+        await lock_acks(transaction)
+        await anyio.sleep(0.6)
+
+    @app.queue("jobs", timeout_s=0.5, max_attempts=1)
+    async def handle(message: plait.Leased):
+        await transaction.ack(message)
+        await transaction.commit()
+
+    monkeypatch.setattr(plait.Transaction, "_lock_acks", lock_slowly)
+    async with client.transaction("job") as transaction, serving(app, client):
+        await jobs.request(b"one")
+    assert (failures, (await jobs.backlog()).records) == ([], 0)

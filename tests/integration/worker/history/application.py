@@ -10,12 +10,14 @@ import msgspec
 
 import plait
 import plait.blocking
+import plait.worker.stopper
 from tests.integration.worker.history.plan import POSTPONE_S, TIMEOUT_S, Deployment, Job
 
 OVERRUN_S = 30
-STUCK_S = TIMEOUT_S + 1.5
+STUCK_S = TIMEOUT_S + 1.8
 STEP_S = 0.02
 
+plait.worker.stopper.CLEANUP_S = 0.3  # to keep the histories short
 app = plait.Worker()
 deployment = msgspec.json.decode(os.environ["DEPLOYMENT"], type=Deployment)
 
@@ -46,7 +48,7 @@ def behave(job, attempt):
     length_s = {"overrun": OVERRUN_S, "stick": STUCK_S}.get(step, job.work_s)
     report("alive", job.id, began_s=began_s)
     while time.monotonic() < began_s + length_s:
-        if attempt.should_stop and step != "stick":
+        if step != "stick" and attempt.should_stop:
             return
         yield
         report("alive", job.id, began_s=began_s)
@@ -54,6 +56,7 @@ def behave(job, attempt):
         marker = Path(f"postponed-{job.id}-{attempt.number}")
         step = "return" if marker.exists() else step
         marker.touch()
+    step = "return" if step == "stick" else step  # after a pause of its worker, it may still be in time
     report("end", job.id, began_s=began_s, step=step)
     if step in ("exit", "crash"):
         os._exit(9)
