@@ -50,6 +50,8 @@ NO_RESOURCE = {
     "CLAIM",
     "END_POLL",
     "NAME_CLIENT",
+    "KEEP_LEASES",
+    "ADOPT_LEASES",
 }
 """These concern only the connection, or a consumer that CONSUME has attached."""
 SAMPLES = (
