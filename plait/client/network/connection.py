@@ -121,7 +121,7 @@ class Receiver(Movable, Protocol):
 
     def on_gone(self, error: PlaitError) -> None: ...
 
-    def on_node_stopping(self) -> None: ...
+    def on_connection_ending(self) -> None: ...
 
     def on_leases_kept(self) -> None: ...
 
@@ -633,8 +633,7 @@ class Connection:
             elif isinstance(event, HostIsSlow | NearerHost):
                 self._on_move_suggested(event)
             elif isinstance(event, NodeIsStopping):
-                for receiver in list(self.receivers.values()):
-                    receiver.on_node_stopping()
+                self._keep_leases()
             elif isinstance(event, LeasesKept) and event.tag in self.receivers:
                 self.receivers[event.tag].on_leases_kept()
         if self._response_received is not None:
@@ -660,7 +659,12 @@ class Connection:
             and self._failover.on_not_leader(reply, anyio.current_time())
         ):
             self._record_error(reply)
+            self._keep_leases()  # or the broker would take the end of this connection for a crash
             self._draining.set()
+
+    def _keep_leases(self) -> None:
+        for receiver in list(self.receivers.values()):
+            receiver.on_connection_ending()
 
     def _on_move_suggested(self, event: HostIsSlow | NearerHost) -> None:
         """Follow the broker's suggestion of another host, if all consumers can move and `Failover` agrees."""

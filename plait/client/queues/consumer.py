@@ -355,7 +355,7 @@ class Attachment:
         self.connection.post(self._cancel_request(), ignore_reply)
         self._detached()
 
-    def on_node_stopping(self) -> None:
+    def on_connection_ending(self) -> None:
         if self.confirmed and self._pinned_name and not self.closed:
             self._keep_leases()
 

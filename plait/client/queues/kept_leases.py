@@ -1,4 +1,4 @@
-"""Keeps a consumer's leases when its node shuts down, or its client moves to another host.
+"""Keeps a consumer's leases when its node shuts down, or its client moves or is redirected to another host.
 
 1. The consumer sends KEEP_LEASES. If it is too slow for that, a stopping node keeps the leases by itself.
 2. In the *gap* that follows, the leases belong to no consumer and run toward their timeout. Settlements wait.

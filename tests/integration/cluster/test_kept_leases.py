@@ -7,6 +7,7 @@ import trio
 
 import plait
 from plait.client.queues.consumer import Attachment
+from plait.wire.errors import NotLeader
 from tests.integration.simulated_cluster import simulate
 
 LEASE_S = 6
@@ -42,7 +43,7 @@ async def available(world, wait_s=0.5):
 @pytest.mark.parametrize("answers", [True, False], ids=["client keeps them", "node keeps them"])
 def test_every_settlement_made_while_the_node_is_down_takes_effect_afterwards(answers, monkeypatch):
     if not answers:
-        monkeypatch.setattr(Attachment, "on_node_stopping", lambda self: None)
+        monkeypatch.setattr(Attachment, "on_connection_ending", lambda self: None)
 
     async def scenario(world):
         async with working(world, jobs=6, leases="soft") as (client, _, consumer, messages, lost):
@@ -70,7 +71,7 @@ def test_every_settlement_made_while_the_node_is_down_takes_effect_afterwards(an
 
 
 def test_ack_that_the_stopping_node_never_read_is_sent_again(monkeypatch):
-    monkeypatch.setattr(Attachment, "on_node_stopping", lambda self: None)
+    monkeypatch.setattr(Attachment, "on_connection_ending", lambda self: None)
 
     async def scenario(world):
         async with working(world, 2) as (_, queue, _, (message,), _), trio.open_nursery() as tasks:
@@ -169,5 +170,17 @@ def test_next_single_active_consumer_waits_for_the_kept_message():
             assert await available(world, 2 * LEASE_S) == []
             await message.ack()
             assert (await anext(consumer)).text == "1"
+
+    simulate(0, scenario)
+
+
+def test_client_that_is_redirected_to_a_leader_keeps_its_leases():
+    async def scenario(world):
+        async with working(world, 2) as (client, queue, _, (message,), lost):
+            client._connection._check_redirect(NotLeader("metadata is led by node 2", leader=2))
+            assert await available(world) == []
+            assert (client._connection.welcome.node_id, lost) == (2, [])
+            await message.ack()
+            assert (await queue.backlog()).records == 0
 
     simulate(0, scenario)
