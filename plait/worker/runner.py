@@ -166,8 +166,8 @@ class Runner:
         isolation = self._isolation
         if isolation is None or crashes < CRASHES_MIN or run.number > self._outcomes.max_attempts:
             await self.processor.process(run)
-        elif isolation.is_taken:
-            await run.consumer.postpone(message, BUSY_DELAY_S)
+        elif isolation.is_taken:  # the consumer is paused, and postponing would reset the count of crashes
+            run.consumer.release_soon(message)
         else:
             logger.warning("Running %s alone, after %d crashes", self._outcomes.describe(message), crashes)
             async with isolation.alone(crashes, run.tasks):

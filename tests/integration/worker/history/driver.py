@@ -142,7 +142,7 @@ class Driver:
         crashed_s = min(
             each["time_s"] for each in events if each["worker"] == number and each.get("step") == "crash"
         )
-        self.record.faults.append(Fault(crashed_s, time.monotonic(), number))
+        self.record.faults.append(Fault(crashed_s, time.monotonic(), number, is_crash=True))
 
     def _wait(self, condition):
         """Meanwhile, replace the workers that a job has crashed."""

@@ -29,6 +29,7 @@ class Fault:
     """None if a node was killed."""
     may_blame: bool = False
     """Whether a worker was killed from outside, which counts against a job that it held alone."""
+    is_crash: bool = False
 
 
 @dataclass
@@ -162,9 +163,17 @@ def _next_numbers(job, call, until_s, faults):
         numbers.add(call.number)
     since_s = -math.inf if call is None else call.opened_s
     for fault in faults:
-        if fault.may_blame and since_s <= fault.end_s and fault.start_s <= until_s:
+        if _may_blame(fault, faults) and since_s <= fault.end_s and fault.start_s <= until_s:
             numbers |= {number + 1 for number in numbers}
     return numbers
+
+
+def _may_blame(fault, faults):
+    """A thread that has lost its lease with a node can crash a worker that holds only another job by then."""
+    return fault.may_blame or (
+        fault.is_crash
+        and any(other.worker is None and other.start_s <= fault.start_s <= other.end_s for other in faults)
+    )
 
 
 def _may_be_dead(job, last, error, faults):
