@@ -712,9 +712,10 @@ class Dispatcher:
 
     def _credit(self, pool: _ConsumerPool, consumer: Consumer) -> int:
         """Return the unused prefetch. Leased records whose ack is in flight (`acking`) no longer use it."""
-        return (
-            consumer.prefetch + consumer.acking - consumer.reserved - pool.shared.leased_by(consumer.consumer_id)
-        )
+        used = pool.shared.leased_by(consumer.consumer_id) - consumer.acking
+        if used < 0:  # a seek or a purge has ended the leases before their acks
+            used = 0
+        return consumer.prefetch - consumer.reserved - used
 
     def _unreserve(self, reservation: Reservation, lease_id: int = -1) -> None:
         """End a reservation. `lease_id` is the lease that it became, or -1 if that failed."""

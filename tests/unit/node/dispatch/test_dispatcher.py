@@ -254,3 +254,12 @@ async def test_a_repeated_ack_frees_no_credit(nursery: trio.Nursery) -> None:
     queue.lease(*queue.choose())
     queue.consumers.anticipate_ack(consumer, items, lambda result: None)
     assert queue.choose() == []
+
+
+async def test_an_ack_in_flight_frees_no_credit_once_its_lease_has_ended(nursery: trio.Nursery) -> None:
+    queue = Queue(nursery)
+    consumer = queue.consumer("1.1.1", prefetch=2)
+    items = [(queue.lease(*queue.choose()), 0, 1)]
+    queue.consumers.anticipate_ack(consumer, items, lambda result: None)
+    queue.command([Command.RELEASE, QUEUE_SUBSCRIPTION, items])  # as a seek ends it
+    assert sum(reservation.records for reservation in queue.choose()) == 2
