@@ -887,6 +887,7 @@ class Group(Actor):
         reached = entries[0]
         wanted = self._capture.wanted
         allowed = entries if wanted is None else entries[: wanted.log_index - self.applied_index]
+        assert allowed, "a request for an earlier state would make this skip an entry"
         if self._gate.observer is not None:
             self._gate.observer.before_apply(self.group)
 
@@ -954,6 +955,7 @@ class Group(Actor):
             membership, restore = await self._decode_snapshot(state)
             restore()
             self.applied_index = index
+            self._capture.on_applied(index, self._machine)
             memberships.append((index, membership))
         if log.last_index == 0 and initial is not None:
             self._bootstrap(initial)

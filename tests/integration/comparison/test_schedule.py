@@ -199,3 +199,30 @@ def test_single_node_has_nothing_to_compare():
             assert counts(await client.compare_replicas()) == {"unreplicated": 3}
 
     simulate(scenario, size=1)
+
+
+@pytest.mark.parametrize("behind", [0, 1])
+def test_replica_that_is_asked_for_its_state_while_it_opens_skips_no_entry(monkeypatch, behind):
+    recover = Group._recover
+
+    async def recover_when_asked(group, initial):
+        group.state_at(group._log.snapshot_index - behind)
+        return await recover(group, initial)
+
+    async def scenario(world):
+        async with world.client(1) as client:
+            queue = await fill(client)
+            await world.lead("jobs", 1)
+            await until(lambda: world.group(3, "jobs").applied_index == world.group(1, "jobs").applied_index)
+            await world.flush(3, "jobs")
+            await world.kill(3)
+            with monkeypatch.context() as patch:
+                patch.setattr(Group, "_recover", recover_when_asked)
+                await world.start(3)
+                await trio.sleep(3)
+            await queue.publish(b"next")
+            await trio.sleep(1)
+            assert (await client.compare_replicas())["found"] == 0
+            assert world.partition(3, "jobs").state.next_offset == world.partition(1, "jobs").state.next_offset
+
+    simulate(scenario)

@@ -174,10 +174,14 @@ class Ending:
                     await message.ack()
         world.queue.finish_dead(list(self._dead.values()))
 
-    def _allow_for_slow_hosts(self) -> None:
-        is_any_aside = any(life.node.slow_hosts.own() for life in self._whole())  # brief disk faults can add up
-        if is_any_aside or any(fault.kind in SLOW_HOST_KINDS for fault in self._world.plan.faults):
-            self._live_limit.deadline += SLOW_HOST_RETURN_S
+    async def _until_placed(self, is_placed: Callable[[], bool]) -> None:
+        """Allow more time once a host is set aside, which brief disk faults can cause even after they end."""
+        if not any(fault.kind in SLOW_HOST_KINDS for fault in self._world.plan.faults):
+            await self._until(lambda: is_placed() or any(life.node.slow_hosts.own() for life in self._whole()))
+            if is_placed():
+                return
+        self._live_limit.deadline += SLOW_HOST_RETURN_S
+        await self._until(is_placed)
 
     def _tell(self, what: str) -> None:
         self._told = what

@@ -35,9 +35,8 @@ class FleetEnding(Ending):
 
     async def _come_right(self) -> None:
         await super()._come_right()
-        self._allow_for_slow_hosts()
         self._stage = "placement does not converge"
-        await self._until(lambda: not any(self.unrest()))
+        await self._until_placed(lambda: not any(self.unrest()))
         self._stage = "replicas differ after the last move"
         await self._until(lambda: not any(self._unequal()) and not any(self.unrest()))
         self._count()

@@ -10,7 +10,7 @@ from node.broker.facade import Broker
 from tests.history.kafka_transactions import Producer, Protocol1Producer
 from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
 from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
-from tests.sim.cluster.gateways.workload import Client, until
+from tests.sim.cluster.gateways.workload import Client
 from tests.sim.cluster.gateways.world import GatewayEnding, GatewayWorld
 from tests.sim.cluster.plan import Plan
 from tests.sim.cluster.zones.follower_reads import FollowerReads
@@ -84,6 +84,5 @@ class _Ending(GatewayEnding):
         await super()._come_right()
         self._stage = "consumers do not reach the end"
         await world.reads.finish([Client(life, READER) for life in self._whole()])
-        self._allow_for_slow_hosts()
         self._stage = "leaders are not where their goals put them"
-        await until(lambda: world.moves.are_leaders_placed() and not any(self._unequal()))
+        await self._until_placed(lambda: world.moves.are_leaders_placed() and not any(self._unequal()))
