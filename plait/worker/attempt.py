@@ -15,7 +15,7 @@ StopReason = Literal["time limit", "lease lost", "shutdown"]
 class Attempt:
     """One call of a handler. Middleware gets it, and so does a parameter annotated `plait.Attempt`."""
 
-    __slots__ = ("_request", "_stopped", "handler", "message", "number", "source", "stop_reason")
+    __slots__ = ("_is_overdue", "_stopped", "handler", "message", "number", "source", "stop_reason")
 
     def __init__(self, handler: str, source: str, message: Received, number: int) -> None:
         self.handler = handler
@@ -28,7 +28,7 @@ class Attempt:
         """The number of the attempt, from 1."""
         self.stop_reason: StopReason | None = None
         """Why the attempt was stopped, if it was. Its result is then ignored."""
-        self._request: StopReason | None = None
+        self._is_overdue = False
         self._stopped = threading.Event()
 
     @property
@@ -37,8 +37,8 @@ class Attempt:
 
         A handler that has seen True counts as stopped, whatever it returns.
         """
-        if self._request is not None:
-            self._stop(self._request)
+        if self._is_overdue:
+            self._stop("time limit")
         return self.stop_reason is not None
 
     def raise_if_stopped(self) -> None:
@@ -50,9 +50,9 @@ class Attempt:
         """Block for `timeout_s` seconds, or until the handler should stop. Return whether it should."""
         return self._stopped.wait(seconds(timeout_s)) and self.should_stop
 
-    def _ask_to_stop(self, reason: StopReason) -> None:
+    def _mark_overdue(self) -> None:
         """A handler that finishes without noticing has still done its job."""
-        self._request = self._request or reason
+        self._is_overdue = True
         self._stopped.set()
 
     def _stop(self, reason: StopReason) -> None:

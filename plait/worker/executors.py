@@ -66,8 +66,8 @@ async def run_here(handler: Handler, middleware: Middleware, threads: Threads, j
     if not handler.wraps_async:
         result = await in_thread(partial(middleware.around_function, job.attempt, lambda: checked(call())))
         if inspect.isawaitable(result):
-            result = await _with_connections(partial(awaited, result))
-        return checked(result)
+            return checked(await _with_connections(partial(awaited, result)))
+        return result
 
     async def run() -> Any:
         awaitable = call() if handler.is_async else await in_thread(call)  # a sync decorator may block

@@ -16,10 +16,8 @@ from plait.worker.slots import Slots
 
 CRASHES_MIN = 2
 """After one crash, such as a kill during a deploy, the messages run as usual."""
-CRASHES_MAX = 6
-"""From here on, the broker counts every crash."""
-ALONE_S = 10
-"""How long a message may hold up the worker's other messages. Each further crash multiplies this by ten."""
+ALONE_S = (10, 100, 1_000)
+"""How long a message may hold up the worker's other messages, after CRASHES_MIN crashes and after more."""
 POLL_S = 0.05
 
 
@@ -33,7 +31,7 @@ class Isolation:
     async def alone(self, crashes: int, tasks: TaskGroup) -> AsyncIterator[None]:
         """Pause all consumers, and wait until the caller's message is the only one that the worker holds."""
         assert not self.is_taken, "one message at a time"
-        limit_s = ALONE_S * 10.0 ** (min(crashes, CRASHES_MAX) - CRASHES_MIN)
+        limit_s = ALONE_S[min(max(0, crashes - CRASHES_MIN), len(ALONE_S) - 1)]
         turn = anyio.CancelScope()
         self._set_taken(True)
         tasks.start_soon(self._resume_after, turn)
@@ -46,7 +44,7 @@ class Isolation:
             turn.cancel()
 
     async def _wait_for_others(self) -> None:
-        while sum(slots.running for slots in self.slots) > 1:  # noqa: ASYNC110 - this wait is rare
+        while sum(slots.busy for slots in self.slots) > 1:  # noqa: ASYNC110 - this wait is rare
             await anyio.sleep(POLL_S)
         for slots in self.slots:
             with suppress(PlaitError):

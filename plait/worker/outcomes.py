@@ -1,7 +1,8 @@
 """Settles a message by the outcome of its attempt.
 
 Rules:
-- A message is acknowledged only if its handler has returned, and was not told to stop.
+- A message is acknowledged only if its handler has returned, and was not stopped.
+- It is given up for crashes only after it has run alone, because the broker cannot always tell whose they were.
 - It uses an attempt only for its own failure, which includes its time limit and the death of its process.
 - Error hooks hear only of the retries and dead letters that the worker itself brings about.
 """
@@ -19,10 +20,11 @@ from plait.client.messages.types import Leased
 from plait.client.queues.replies import error_reply
 from plait.wire.errors import BadRequest, PlaitError, RecordTooLarge
 from plait.wire.headers.dead_letters import shorten_error
-from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject, TimeLimitExceeded
+from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject
 from plait.worker.decode_grace import DecodeGrace
 from plait.worker.failures import application_traceback, summary
 from plait.worker.hooks import HandlerFailure
+from plait.worker.isolation import CRASHES_MIN
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage, Refusal, reply_of
 from plait.worker.metrics import Outcome
@@ -70,12 +72,16 @@ class Outcomes:
     def describe(self, message: Leased) -> str:
         return f"message {message.partition}:{message.offset} of {self.source}"
 
-    async def give_up_if_exhausted(self, run: Run) -> Outcome | None:
+    async def is_exhausted(self, run: Run) -> bool:
         if run.number > self.max_attempts:
             await self._read_limit()
-        if run.number <= self.max_attempts:
-            return None
-        run.number -= 1
+        return run.number > self.max_attempts
+
+    def is_blame_in_doubt(self, run: Run) -> bool:
+        """Return whether an exhausted message has lost its last attempt to a crash, without having run alone."""
+        return 0 < run.crashes <= CRASHES_MIN and run.number == self.max_attempts + 1
+
+    async def on_exhausted(self, run: Run) -> Outcome:
         text = f"No attempts left after {run.number}. {_UNSEEN_FAILURES}"
         logger.error("Dead-lettering %s: %s", self.describe(run.message), text)
         await self._report(run, Reject(text), will_retry=False)
@@ -96,7 +102,7 @@ class Outcomes:
             try:
                 await self.client._replies.reply(run.message, reply_of(result))
             except (TypeError, ValueError, RecordTooLarge) as error:
-                return await self._on_failure(run, Reject(f"cannot send the result as a reply: {error}"))
+                return await self.on_failure(run, Reject(f"cannot send the result as a reply: {error}"))
         await run.message.ack()
         return "done"
 
@@ -105,14 +111,11 @@ class Outcomes:
         try:
             await refusal.settle()
         except (TypeError, BadRequest) as error:  # invalid arguments
-            return await self._on_failure(run, error)
+            return await self.on_failure(run, error)
         if refusal.error is None:
             return "retried"
         await self.client._replies.reply(run.message, error_reply(shorten_error(refusal.error)))
         return "dead"
-
-    async def on_time_limit(self, run: Run, error: TimeLimitExceeded) -> Outcome:
-        return await self._settled_otherwise(run, error) or await self._on_failure(run, error)
 
     async def on_lost_lease(self, run: Run) -> Outcome:
         await self._end_transaction(run.message)
@@ -124,8 +127,6 @@ class Outcomes:
         if isinstance(error, NotStarted):
             await run.consumer.postpone(message, error.delay_s)
             return "interrupted"
-        if outcome := await self._settled_otherwise(run, error):
-            return outcome
         delay_s = error.delay_s if isinstance(error, Postpone) else None
         if isinstance(error, NotUnderstood) and not message.reply_to:  # a requester gets the error at once
             position = message.partition, message.offset
@@ -134,10 +135,10 @@ class Outcomes:
             if is_new and delay_s is not None:
                 logger.warning("Leaving %s to a newer worker for now: %s", self.describe(message), error)
         if delay_s is None:
-            return await self._on_failure(run, error)
+            return await self.on_failure(run, error)
         if delay_s >= self.time_left_s(message):
-            return await self._on_failure(run, Reject(f"postponed by {delay_s:g} s, beyond the request's timeout"))
-        return await self._postpone(run, delay_s)
+            return await self.on_failure(run, Reject(f"postponed by {delay_s:g} s, beyond the request's timeout"))
+        return await self._settled_otherwise(run, error) or await self._postpone(run, delay_s)
 
     async def _postpone(self, run: Run, delay_s: float) -> Outcome:
         sent_s = time.monotonic()
@@ -173,7 +174,9 @@ class Outcomes:
         message.has_attempt_ended = True
         return None if message.transaction is None else await message.transaction._conclude()
 
-    async def _on_failure(self, run: Run, error: BaseException) -> Outcome:
+    async def on_failure(self, run: Run, error: BaseException) -> Outcome:
+        if outcome := await self._settled_otherwise(run, error):
+            return outcome
         message = run.message
         delay_s = self._retry_delay_s(run)
         await self._read_limit()

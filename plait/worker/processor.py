@@ -43,7 +43,7 @@ class Processor:
         run.name = (self._task_name and self._task_name(run.message)) or self.name
         outcome: Outcome = "interrupted"
         try:
-            outcome = await self.outcomes.give_up_if_exhausted(run) or await self._attempt(run)
+            outcome = await (self.outcomes.on_exhausted(run) if run.is_exhausted else self._attempt(run))
         finally:
             if self._metrics_of is not None:
                 self._metrics_of(run.name).count(outcome, run.waited_s)
@@ -108,6 +108,6 @@ class Processor:
         error = TimeLimitExceeded(f"it ran for over {self._timeout_s:g} s")
         error.__traceback__ = ending.__traceback__ if ending else None
         try:
-            return await self.outcomes.on_time_limit(run, error)
+            return await self.outcomes.on_failure(run, error)
         finally:
             free_variables(error)

@@ -26,6 +26,9 @@ class Run:
     tasks: TaskGroup
     number: int = 1
     """The number of the attempt."""
+    crashes: int = 0
+    """The deliveries in a row before this one that ended in a crash or a lease timeout."""
+    is_exhausted: bool = False
     calls: list[Call] = field(default_factory=list)
     """The threads and the task that the attempt has started."""
     name: str = ""

@@ -153,22 +153,26 @@ class Runner:
 
     async def _run_fairly(self, run: Run) -> None:
         message = run.message
-        crashes = 0
         if message.deliveries > 1:  # the broker knows which deliveries ended through no fault of the message
             page = await self._declared.browsable.peek(1, partition=message.partition, from_offset=message.offset)
             for peeked in page:
                 if peeked.offset == message.offset and peeked.state == "leased":
                     run.number = peeked.attempts
-                    crashes = peeked.crashes
+                    run.crashes = peeked.crashes
                     break
             else:
                 raise lease_lost(message.partition, message.offset, "ack")
+        is_suspect = run.crashes >= CRASHES_MIN
+        if await self._outcomes.is_exhausted(run):
+            is_suspect = self._outcomes.is_blame_in_doubt(run)
+            run.is_exhausted = not is_suspect
+            run.number = self._outcomes.max_attempts
         isolation = self._isolation
-        if isolation is None or crashes < CRASHES_MIN or run.number > self._outcomes.max_attempts:
+        if isolation is None or not is_suspect:
             await self.processor.process(run)
         elif isolation.is_taken:  # the consumer is paused, and postponing would reset the count of crashes
             run.consumer.release_soon(message)
         else:
-            logger.warning("Running %s alone, after %d crashes", self._outcomes.describe(message), crashes)
-            async with isolation.alone(crashes, run.tasks):
+            logger.warning("Running %s alone, after %d crashes", self._outcomes.describe(message), run.crashes)
+            async with isolation.alone(run.crashes, run.tasks):
                 await self.processor.process(run)

@@ -31,6 +31,10 @@ class Slots:
         self._is_isolating = False
         self._is_paused = False
 
+    @property
+    def busy(self) -> int:
+        return self.running + len(self.stuck_since_s)
+
     def attach(self, consumer: Consumer | None) -> None:
         self.consumer = consumer
         self._is_paused = False
@@ -74,8 +78,7 @@ class Slots:
 
     def _update_flow(self) -> None:
         """The broker knows nothing of stuck code, and would deliver messages for their slots."""
-        stuck = len(self.stuck_since_s)
-        should_pause = self._is_isolating or (stuck > 0 and stuck + self.running >= self.count)
+        should_pause = self._is_isolating or (bool(self.stuck_since_s) and self.busy >= self.count)
         if self.consumer is None or should_pause == self._is_paused:
             return
         self._is_paused = should_pause

@@ -79,7 +79,7 @@ class Stopper:
         if self._timer is not None:
             self._timer.cancel()
         if reason == "time limit" and self._may_finish():
-            self._attempt._ask_to_stop(reason)
+            self._attempt._mark_overdue()
             return
         self._attempt._stop(reason)
         if self._asyncio_timeout is None:

@@ -136,7 +136,7 @@ def test_port_that_is_in_use_is_reported(project):
 def test_long_job_that_has_seen_two_kills_holds_up_other_queues_only_briefly(project):
     project.write("""
     import plait.worker.isolation
-    plait.worker.isolation.ALONE_S = 0.2
+    plait.worker.isolation.ALONE_S = [0.2]
 
     app.queue("jobs")(lambda value: (report("started"), wait_for("never")))
     app.queue("other")(lambda value: report("other"))
@@ -151,3 +151,49 @@ def test_long_job_that_has_seen_two_kills_holds_up_other_queues_only_briefly(pro
     project.publish("one", queue="other")
     project.events("other", 1)
     assert "alone, after 2 crashes" in project.log
+
+
+@pytest.mark.verify
+def test_job_is_not_given_up_for_a_crash_that_a_stuck_thread_has_caused(project):
+    project.write("""
+    import plait.worker.stopper
+    plait.worker.stopper.CLEANUP_S = plait.worker.stopper.STUCK_S = 0.01
+
+    app.queue("stuck", timeout_s=0.01, max_attempts=1)(lambda value: (wait_for("crash"), os._exit(9)))
+
+    @app.queue("jobs", max_attempts=1)
+    def healthy(attempt: plait.Attempt):
+        report("started", attempt.number)
+        wait_for("release")
+    """)
+    project.publish("one", queue="stuck")
+    worker = project.start()
+    project.dead_letters(1, queue="stuck")
+    project.publish("one")
+    project.events("started", 1)
+    project.touch("crash")
+    assert worker.wait(HANG_S) == 9
+    project.touch("release")
+    project.start()
+    project.wait_until_empty()
+    assert (project.events("started"), project.dead_letters(0)) == ([1, 1], {})
+
+
+@pytest.mark.verify
+def test_job_is_not_given_up_because_another_has_blocked_the_event_loop(project):
+    project.write("""
+    @app.queue("blocker", max_attempts=1)
+    async def block(value):
+        time.sleep(3)
+
+    @app.queue("jobs", max_attempts=1, lease_ms=1_000)
+    async def healthy(message: plait.Leased):
+        report("started")
+        await asyncio.sleep(0 if message.deliveries > 1 else 60)
+    """)
+    project.publish("one")
+    project.start()
+    project.events("started", 1)
+    project.publish("one", queue="blocker")
+    project.wait_until_empty()
+    assert (len(project.events("started")), project.dead_letters(0)) == (2, {})

@@ -125,3 +125,19 @@ async def test_time_limit_lets_a_commit_finish(client, monkeypatch):
     async with client.transaction("job") as transaction, serving(app, client):
         await jobs.request(b"one")
     assert (failures, (await jobs.backlog()).records) == ([], 0)
+
+
+async def test_reply_that_cannot_be_sent_after_the_commit_reports_no_dead_letter(client):
+    app, failures = plait.Worker(), []
+    app.on_error(failures.append)
+
+    @app.queue("jobs")
+    async def handle(message: plait.Leased):
+        async with client.transaction("job") as transaction:
+            await transaction.ack(message)
+        return object()
+
+    async with serving(app, client):
+        with pytest.raises(plait.RequestFailed, match="cannot send the result"):
+            await (await client.queue("jobs")).request(b"one")
+    assert not failures

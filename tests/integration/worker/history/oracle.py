@@ -117,7 +117,10 @@ def _slot_violations(plan, record, calls):
 def _job_violations(job, calls, errors, record):
     faults, previous = record.faults, None
     for call in calls:
-        if call.number not in _next_numbers(job, previous, call.opened_s, faults):
+        numbers = _next_numbers(job, previous, call.opened_s, faults)
+        if call.number not in {
+            min(number, len(job.steps)) for number in numbers
+        }:  # the last may be repeated alone
             yield f"must not have had attempt {call.number} at {call.opened_s}"
         if previous is not None and not _is_disturbed(previous, call.opened_s, faults):
             if previous.outcome == "postpone" and call.opened_s < previous.alive_s + POSTPONE_S - 0.01:
