@@ -19,6 +19,7 @@ LINKS = {
     "[Benchmarks](benchmarks.md)": ["bench"],
     "[Browsing](../guides/browsing-messages.md)": ["queue peek", "queue pending", "queue trace", "topic peek"],
     "[Purge and claim](../guides/browsing-messages.md)": ["queue purge", "queue claim"],
+    "[Export and import](queue-export.md)": ["queue export", "queue import"],
     "[Redrive](../guides/dead-letter-queues.md#redrive-dead-letters)": ["queue redrive"],
     "[Exchanges](../guides/exchanges.md#command-line)": ["exchange"],
     "[Importing](exchanges.md#import-rabbitmq-definitions)": ["import"],

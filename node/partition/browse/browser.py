@@ -204,7 +204,8 @@ class Browser:
         for record in iterate_run(run):
             if page.is_full:
                 return record.offset
-            if not query.since_ms <= record.timestamp_ms < query.until_ms:
+            timestamp_ms = max(0, record.timestamp_ms)  # -1 means none, and a `since_ms` of 0 excludes nothing
+            if not query.since_ms <= timestamp_ms < query.until_ms:
                 continue
             if query.header and not has_header(record, query.header, query.value):
                 continue

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import time
 from dataclasses import dataclass
 from typing import Annotated
@@ -13,7 +12,7 @@ from cyclopts import Parameter
 from plait import BadRequest, Client, Message, PlaitError, Producer, Queue, Topic
 from plait.cli.common.completers import TargetName
 from plait.cli.common.delivery_options import DeliveryFlags
-from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
+from plait.cli.common.message_format import LineInvalid, LineReader, open_input, parse_line
 from plait.cli.common.options import (
     DEFAULT_OPTIONS,
     NOT_GIVEN,
@@ -32,9 +31,7 @@ from plait.client.publishing.accumulator import BATCH_BYTES
 from plait.client.publishing.record_rules import RecordRules
 from plait.common.plural import plural
 from plait.common.progress import Progress
-from plait.config.paths import expand_home
 
-STANDARD_INPUT = "-"
 FLUSH_BYTES = 4 << 20
 """Input between two flushes. Bounds the lines whose outcome is unknown after a failure."""
 
@@ -83,7 +80,7 @@ def publish(
         return usage_error(problem)
     try:
         headers = [*(parse_header(text) for text in header or ()), *delivery.headers()]
-        descriptor = None if from_ is None else _open_input(from_)
+        descriptor = None if from_ is None else open_input(from_)
     except (ValueError, OSError) as error:
         return usage_error(str(error))
     except BadRequest as error:
@@ -252,14 +249,6 @@ class FilePublisher:
         if self._sent_line >= first:
             parts.append(f"some of lines {first} to {self._sent_line} may be stored")
         return "; ".join([*parts, f"resume from line {first} to lose nothing"])
-
-
-def _open_input(path: str) -> int:
-    if path == STANDARD_INPUT:
-        if sys.stdin is None:
-            raise ValueError("standard input is closed; pass a file to --from")
-        return sys.stdin.fileno()
-    return os.open(expand_home(path), os.O_RDONLY | getattr(os, "O_BINARY", 0))  # Windows defaults to text mode
 
 
 def _size(descriptor: int) -> int | None:

@@ -31,6 +31,16 @@ app.command(
     name="claim",
     help="Requeue messages that stalled consumers have received but not acknowledged.",
 )
+app.command(
+    "plait.cli.commands.queue_export:export",
+    name="export",
+    help="Write all messages of a queue to a file, including delayed and leased ones, without consuming them.",
+)
+app.command(
+    "plait.cli.commands.queue_import:import_",
+    name="import",
+    help="Add the messages of an exported queue to a queue, with their due times and expiry.",
+)
 
 
 @app.command

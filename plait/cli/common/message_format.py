@@ -2,7 +2,8 @@
 
     {"value": "text" or any JSON, or "value_base64": "...", "key": ..., "headers": {...}, "timestamp_ms": ...}
 
-The output of `consume --json` is valid input for `publish --ndjson`.
+The output of `consume --json` is valid input for `publish --ndjson`. An exported queue (export_file.py) has the
+same lines.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import base64
 import codecs
 import os
 import re
+import sys
 from typing import Any
 
 import msgspec
@@ -19,8 +21,10 @@ import trio
 from plait import Leased, Message, PeekedMessage, Received
 from plait.common.escaping import escape_json
 from plait.common.exit_codes import print_error
+from plait.config.paths import expand_home
 from plait.wire.batch.builder import check_timestamp
 
+STANDARD_STREAM = "-"
 READ_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20
 """Maximum line length, equal to the highest possible `max_record_bytes`."""
@@ -45,11 +49,21 @@ def _warn_if_misread(start: bytes) -> None:
         print_error("warning: a CR alone does not end a line; for one message per line, save the input with LF")
 
 
+def open_input(path: str) -> int:
+    """Return the descriptor of a file or of standard input. Raises ValueError or OSError."""
+    if path == STANDARD_STREAM:
+        if sys.stdin is None:
+            raise ValueError("standard input is closed; pass a file instead of -")
+        return sys.stdin.fileno()
+    return os.open(expand_home(path), os.O_RDONLY | getattr(os, "O_BINARY", 0))  # Windows defaults to text mode
+
+
 class LineReader:
     """Reads lines from a file or pipe without blocking the event loop."""
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, line_bytes_max: int | None = None) -> None:
         self._descriptor = descriptor
+        self._line_bytes_max = line_bytes_max or LINE_BYTES_MAX
         self._partial = bytearray()
         self._number = 1  # line number of `_partial`
 
@@ -60,8 +74,8 @@ class LineReader:
                 _warn_if_misread(data)
             first, *others = data.split(b"\n")
             self._partial += first
-            if len(self._partial) > LINE_BYTES_MAX:
-                raise LineInvalid(f"line {self._number} is longer than {LINE_BYTES_MAX:,} bytes: split it")
+            if len(self._partial) > self._line_bytes_max:
+                raise LineInvalid(f"line {self._number} is longer than {self._line_bytes_max:,} bytes: split it")
             if others:
                 lines = [self._line(), *others[:-1]]
                 self._partial = bytearray(others[-1])
@@ -103,6 +117,16 @@ _ESCAPES = re.compile(
 
 def parse_line(line: bytes, number: int) -> Message:
     """Parse an NDJSON line into a message. Raises LineInvalid."""
+    message, _ = parse_with_partition(line, number, "leave out --ndjson to publish whole lines")
+    return message
+
+
+def parse_with_partition(line: bytes, number: int, alternative: str) -> tuple[Message, int | None]:
+    """Return a line's message, and the partition that it was read from, if the line names one.
+
+    `alternative` is the command's advice for a line that is JSON, but no message. Raises LineInvalid.
+    """
+    partition = None
     try:
         line.decode()  # msgspec does not check the strings inside a Raw
         fields: dict[str, bytes] = {}
@@ -111,12 +135,15 @@ def parse_line(line: bytes, number: int) -> Message:
                 raise ValueError(f"{name} appears twice: remove one")
             if name in MESSAGE_FIELDS:
                 fields[name] = raw
+            elif name == "partition" and raw.isdigit():
+                partition = int(raw)
+            elif name == "export":
+                raise ValueError("it begins an exported queue: load the file with `plait queue import`")
             elif name not in BROKER_FIELDS:
-                raise ValueError(
-                    f"unknown field {name!r:.80}: move it into value or headers, or leave out --ndjson to "
-                    "publish whole lines"
-                )
-        return _message(fields)
+                raise ValueError(f"unknown field {name!r:.80}: move it into value or headers, or {alternative}")
+        if "value" not in fields and "value_base64" not in fields:
+            raise ValueError(f'write {{"value": ...}}, or {alternative}')
+        return _message(fields), partition
     except UnicodeDecodeError as error:
         problem = f"not UTF-8 (byte {error.start}): convert the file, or use value_base64"
     except RecursionError:
@@ -166,8 +193,6 @@ def _members(raw: bytes, label: str) -> list[tuple[str, bytes]]:
 
 
 def _message(fields: dict[str, bytes]) -> Message:
-    if "value" not in fields and "value_base64" not in fields:
-        raise ValueError('write {"value": ...}, or leave out --ndjson to publish each line as it is')
     key, value = _field(fields, "key"), _field(fields, "value")
     if value is None and key is None:
         value = b""

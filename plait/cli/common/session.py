@@ -66,10 +66,10 @@ def with_client(
 
     async def run_with_timeout() -> None:
         if options.timeout is None:
-            await _interruptible(connect_and_work, stop_signals)
+            await interruptible(connect_and_work, stop_signals)
         else:
             with trio.fail_after(options.timeout):
-                await _interruptible(connect_and_work, stop_signals)
+                await interruptible(connect_and_work, stop_signals)
 
     try:
         trio.run(run_with_timeout)
@@ -87,7 +87,7 @@ def with_client(
     return exit_codes.DONE
 
 
-async def _interruptible(work: Callable[[], Awaitable[None]], stop_signals: Sequence[int]) -> None:
+async def interruptible(work: Callable[[], Awaitable[None]], stop_signals: Sequence[int]) -> None:
     """Run `work`; on a stop signal, cancel it and raise KeyboardInterrupt.
 
     Python's default handler raises at an arbitrary point, and the exception is lost if that point is a callback.
