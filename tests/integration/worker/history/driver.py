@@ -133,9 +133,10 @@ class Driver:
         has_started = any(each["worker"] == number for each in self._project.all_events())
         assert is_killed or code in (0, CRASHED) or not has_started, f"worker {number} exited with code {code}"
         if code == CRASHED:
-            self._note_crash(number)
-        elif is_killed or not self.record.deployments[number].drains:
-            self.record.faults.append(Fault(start_s, time.monotonic(), number, may_blame=is_killed))
+            self._note_crash(number)  # maybe by a thread that has outlasted the drain
+        if is_killed or not self.record.deployments[number].drains:
+            may_blame = is_killed and code != CRASHED
+            self.record.faults.append(Fault(start_s, time.monotonic(), number, may_blame))
 
     def _note_crash(self, number):
         events = self._project.all_events()
