@@ -101,6 +101,7 @@ from node.routing.redis.unread import find_unread
 from node.routing.remote_consumers import RemoteConsumers
 from node.routing.rpc_client import RpcClient
 from node.routing.rpc_server import RpcServer
+from node.rpc.jobs import AwaitJobsRpc
 from node.rpc.partition import FindOffsetRpc, IdempotentCommandRpc, ReleaseLeasesRpc, ServeReadersRpc
 from node.rpc.transactions import TransactionMarkerRpc
 from node.slow_hosts.monitor import SlowHosts
@@ -867,6 +868,7 @@ class Node:
             ),
             submit_to_leader=lambda group, command: self.rpc.call(group, IdempotentCommandRpc(command)),
             leader_end_offset=lambda group: self.rpc.call(group, FindOffsetRpc("end")),
+            await_jobs=lambda group, ranges: self.rpc.call(group, AwaitJobsRpc(ranges)),
             find_unread=lambda topic: find_unread(self.rpc, self.metadata.catalogue, topic),
             may_serve_readers=lambda group: self.rpc.call(group, ServeReadersRpc(self.node_id)),
             is_healthy=self._leader_balancer.is_healthy,

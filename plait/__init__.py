@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from plait.client.queues.browse import Trace as Trace
     from plait.client.queues.browse import TraceEvent as TraceEvent
     from plait.client.queues.consumer import Consumer as Consumer
+    from plait.client.queues.jobs import JobInfo as JobInfo
     from plait.client.queues.receive import ReceivedMessage as ReceivedMessage
     from plait.client.queues.replies import RequestFailed as RequestFailed
     from plait.client.topics.group import GroupSubscription as GroupSubscription
@@ -47,6 +48,14 @@ if TYPE_CHECKING:
     from plait.client.topics.subscription import Subscription as Subscription
     from plait.client.transaction import Transaction as Transaction
     from plait.client.users import AccessKey as AccessKey
+    from plait.tasks.job import Job as Job
+    from plait.tasks.job import JobCancelled as JobCancelled
+    from plait.tasks.job import JobExpired as JobExpired
+    from plait.tasks.job import JobFailed as JobFailed
+    from plait.tasks.task import AsyncTask as AsyncTask
+    from plait.tasks.task import Batch as Batch
+    from plait.tasks.task import Call as Call
+    from plait.tasks.task import Task as Task
     from plait.wire.errors import AlreadyExists as AlreadyExists
     from plait.wire.errors import AuthenticationFailed as AuthenticationFailed
     from plait.wire.errors import BadRequest as BadRequest
@@ -85,6 +94,7 @@ if TYPE_CHECKING:
     from plait.worker.attempt import Reject as Reject
     from plait.worker.attempt import Stopped as Stopped
     from plait.worker.attempt import TimeLimitExceeded as TimeLimitExceeded
+    from plait.worker.attempt import current_attempt as current_attempt
     from plait.worker.hooks import HandlerFailure as HandlerFailure
 
 _EXPORTS = {
@@ -142,8 +152,19 @@ _EXPORTS = {
     ),
     "plait.wire.filters": ("Filter",),
     "plait.client.queues.replies": ("RequestFailed",),
+    "plait.client.queues.jobs": ("JobInfo",),
+    "plait.tasks.job": ("Job", "JobCancelled", "JobExpired", "JobFailed"),
+    "plait.tasks.task": ("AsyncTask", "Batch", "Call", "Task"),
     "plait.worker.app": ("Worker",),
-    "plait.worker.attempt": ("Attempt", "Postpone", "ProcessFailed", "Reject", "Stopped", "TimeLimitExceeded"),
+    "plait.worker.attempt": (
+        "Attempt",
+        "Postpone",
+        "ProcessFailed",
+        "Reject",
+        "Stopped",
+        "TimeLimitExceeded",
+        "current_attempt",
+    ),
     "plait.worker.hooks": ("HandlerFailure",),
 }
 _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}

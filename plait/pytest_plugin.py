@@ -1,4 +1,4 @@
-"""The pytest fixtures `plait_broker` and `plait_cluster`, and the marker `plait_faults`.
+"""The pytest fixtures `plait_broker`, `plait_worker` and `plait_cluster`, and the marker `plait_faults`.
 
 Each test session (or xdist worker) starts one broker on first use, and the broker exits with the session.
 """
@@ -9,16 +9,19 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from plait.testing import PlaitBroker, PlaitCluster
 from plait.testing.controls import Controls, misnamed_faults, report_lines
 from plait.testing.process import BrokerProcess
+
+if TYPE_CHECKING:
+    from plait.worker.app import Worker
 
 __all__ = ["BrokerProcess", "PlaitBroker", "PlaitCluster"]
 
@@ -89,6 +92,21 @@ def plait_broker(plait_broker_process: BrokerProcess, request: pytest.FixtureReq
     if request.session.exitstatus != pytest.ExitCode.INTERRUPTED:
         process.assert_runs()
         process.call("POST", "testing", "reset", namespaces=sorted(broker.used_namespaces))
+
+
+@pytest.fixture
+def plait_worker(plait_broker: PlaitBroker) -> Iterator[Callable[[Worker], None]]:
+    """A function that runs a `plait.Worker` on `plait_broker`, in this process, until the test ends."""
+    from plait.testing.worker import WorkerThread
+
+    with ExitStack() as workers:
+
+        def start(app: Worker) -> None:
+            worker = WorkerThread(app, plait_broker.address, plait_broker.namespace)
+            workers.callback(worker.stop)
+            worker.start()
+
+        yield start
 
 
 @pytest.fixture

@@ -373,6 +373,10 @@ class QueueSettings(_WithRules):
     """A message with a higher priority is delivered as if it had this one. With 0, priorities are ignored."""
     max_age_ms: int | None = _limit(None, 1, DURATION_MS_MAX, "milliseconds", LEVEL_6)
     """Age at which messages are discarded, even if delayed or leased. A change also applies to stored messages."""
+    keep_jobs_ms: int = _setting(86_400_000, IntegerCheck(1, DURATION_MS_MAX, "milliseconds"), LEVEL_11)
+    """How long a job's status and result are kept after it has ended."""
+    keep_jobs_bytes: int = _setting(1 << 30, IntegerCheck(1, QUANTITY_MAX, "bytes"), LEVEL_11)
+    """The size of the ended jobs and their results, over all partitions, beyond which the oldest are forgotten."""
     fair_by: str | None = _setting(None, check_fair_by, LEVEL_9, values=FAIR_BY_VALUES)
     """Where a message names its tenant: "key" or "header:NAME". Tenants then take turns."""
     strict_priorities: bool = _setting(False, check_boolean, LEVEL_9)

@@ -45,6 +45,8 @@ _RETENTION_LIMITS = (
     "retention_ms",
     "retention_bytes",
     "max_age_ms",
+    "keep_jobs_ms",
+    "keep_jobs_bytes",
     "max_deliveries",
     "tombstone_ms",
     "compact_lag_ms",

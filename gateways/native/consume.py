@@ -32,6 +32,7 @@ from plait.wire.native.features import PRIORITY_MAX
 from plait.wire.native.fields import boolean, integer
 from plait.wire.native.pinning import unpinned
 from plait.wire.native.requests import core
+from plait.wire.native.requests.jobs import SettleJobs
 from plait.wire.native.requests.queue_admin import Claim
 from plait.wire.native.requests.transactions import TakeInTransaction
 from plait.wire.native.responses import DELIVER_RUNS_MAX, Delivered, Leased
@@ -172,7 +173,7 @@ class SessionConsumers:
 
         session.reply_with(request.correlation, promise, accepted)
 
-    def settle(self, request: core.Settle) -> None:
+    def settle(self, request: core.Settle | SettleJobs, outcomes: Sequence[bytes] = ()) -> None:
         """Acknowledge, requeue or reject delivered records, or extend their leases. Raises NotFound."""
         attachment = self._find(request.tag).attachment
         if attachment is None:
@@ -180,11 +181,15 @@ class SessionConsumers:
         correlation = request.correlation
 
         def settled(value: Settled) -> list[Buffer]:
-            return responses.ok(correlation, value.records, [list(lost) for lost in value.lost])
+            lost = [list(offsets) for offsets in value.lost]
+            if request.action == "renew" and value.cancelled:
+                return responses.ok(correlation, value.records, lost, [list(each) for each in value.cancelled])
+            return responses.ok(correlation, value.records, lost)
 
         self._session.counters.settles += 1
         items = list(request.ranges)
-        promise = attachment.settle(request.partition, request.action, request.span_ms, items, request.error)
+        action = "extend" if request.action == "renew" else request.action
+        promise = attachment.settle(request.partition, action, request.span_ms, items, request.error, outcomes)
         self._session.reply_with(correlation, promise, settled)
 
     def on_acked_in_transaction(self, request: TakeInTransaction) -> None:
@@ -340,7 +345,7 @@ class SessionConsumers:
         for consumer in list(self._stalled):
             # A consumer that got a probe must respond under its own tag. For the others, any request counts.
             if consumer.supports_probes:
-                is_alive = isinstance(request, core.Settle | Claim) and request.tag == consumer.tag
+                is_alive = isinstance(request, core.Settle | SettleJobs | Claim) and request.tag == consumer.tag
             else:
                 is_alive = True
             if is_alive:

@@ -60,6 +60,7 @@ from node.dispatch.consumer import LeasedRun
 from node.partition.browse.browser import PendingQuery, TraceQuery
 from node.partition.browse.cursor import PeekQuery
 from node.partition.dead_letters.redrive_mover import NO_QUEUE
+from node.partition.jobs.reader import Wanted
 from node.partition.mailbox import Published
 from node.partition.reading.fetch import Fetched, Located
 from node.routing.accumulator import is_buffer_full
@@ -142,6 +143,7 @@ __all__ = [
     "TraceQuery",
     "TransactionInfo",
     "TransactionKey",
+    "Wanted",
     "compile_glob",
     "is_buffer_full",
     "is_queue_full",

@@ -38,6 +38,7 @@ from node.broker.exchanges.admin import ExchangeAdmin
 from node.broker.exchanges.direct_replies import DirectReplies
 from node.broker.exchanges.publisher import ExchangePublisher
 from node.broker.exchanges.temporary_queues import TemporaryQueues
+from node.broker.jobs import JobService
 from node.broker.kafka.classic_groups import ClassicGroupService
 from node.broker.kafka.consumer_groups import KafkaGroups
 from node.broker.kafka.share_groups import ShareGroups
@@ -145,6 +146,7 @@ class Broker:
 
     def _add_log_services(self, context: BrokerContext) -> None:
         self.reader = Reader(context)
+        self.jobs = JobService(context)
         self.pending_starts = PendingStarts(context)
         self.logs = TopicLogs(context)
 

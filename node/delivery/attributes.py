@@ -52,6 +52,8 @@ class RecordAttributes(NamedTuple):
     """What the deduplication table reports to the publishers of duplicates."""
     size_bytes: int = 0
     """The body size of each record, if the queue limits the bytes of its ready messages."""
+    job: bytes = b""
+    """The encoded `JobOptions`, if the records are jobs."""
 
     @property
     def is_plain(self) -> bool:

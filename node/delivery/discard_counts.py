@@ -26,14 +26,21 @@ DEAD_LETTER_UNSET = "dead-letter-unset"
 DEAD_LETTER_UNROUTABLE = "dead-letter-unroutable"
 DELETED = "deleted"
 DAMAGED = "damaged"
+CANCELLED = "cancelled"
 DISCARD_REASONS = (
     *record_state.REASONS.values(),
     *(PURGED, RETENTION, SEEK, COMPACTED, UNDECODABLE, DEAD_LETTER_CYCLE, DEAD_LETTER_UNSET, DELETED),
     DEAD_LETTER_UNROUTABLE,
     DAMAGED,
+    CANCELLED,
 )
 """Snapshots, `describe` and metric labels all use these strings, so they never change."""
-_BY_CLIENTS = (PURGED, record_state.REASONS[record_state.REJECTED], record_state.REASONS[record_state.DELIVERIES])
+_BY_CLIENTS = (
+    PURGED,
+    CANCELLED,
+    record_state.REASONS[record_state.REJECTED],
+    record_state.REASONS[record_state.DELIVERIES],
+)
 
 
 class DiscardCounts:

@@ -49,6 +49,7 @@ REDRIVE_CANCELLED = 112
 """The record was not moved, because its redrive was stopped or its target was deleted."""
 REDRIVEN = 113
 """A redrive returned the record's dead letter to the subscription."""
+CANCELLED = 114
 DISCARDED = 200
 """The kind DISCARDED + reason code means that the record was discarded instead of dead-lettered."""
 
@@ -66,6 +67,7 @@ EVENT_NAMES = {
     REDRIVEN: "redriven",
     ABORTED: "aborted",
     REDRIVE_CANCELLED: "stayed",
+    CANCELLED: "cancelled",
     **dict.fromkeys(REASONS, "given-up"),
     **{DISCARDED + why: "dropped" for why in REASONS},
 }
@@ -77,6 +79,7 @@ FINAL_STATUSES = {
     MOVED: "moved",
     DUPLICATE: "duplicate",
     ABORTED: "aborted",
+    CANCELLED: "cancelled",
     **{DISCARDED + why: "dropped" for why in REASONS},
 }
 """The events that end a record's life, and the resulting status."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from node.delivery.history import DROPPED
 from node.delivery.inflight_window import Run
-from node.delivery.record_state import DEAD_LETTER_PENDING, HELD, LEASED
+from node.delivery.record_state import DEAD_LETTER_PENDING, HELD, LEASED, UNDELIVERED
 from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, extend
 
@@ -59,11 +59,13 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
     spared = (DEAD_LETTER_PENDING, HELD) if leased else (DEAD_LETTER_PENDING, HELD, LEASED)
     kept: list[Run] = []
     dropped: list[Range] = []
+    ended: list[Run] = []
     for first, last, state in window.states:
         if state.kind in spared or first >= before:
             kept.append((first, last, state))
             continue
         last_dropped = min(last, before - 1)
+        ended.append((first, last_dropped, state))
         if state.kind == LEASED:
             # The history keeps the lease, so that a late ack of these records can succeed.
             shared.history.record(DROPPED, first, last_dropped, state)
@@ -78,6 +80,9 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
         return None
     if window.end < before:  # these records were never delivered
         extend(dropped, window.end, before - 1)
+        ended.append((window.end, before - 1, UNDELIVERED))
+    for first, last, state in ended:
+        shared.note_ending(first, last, DROPPED, state)
     for first, last in dropped:
         assert last < before, "a purge must not drop a record at or after its bound"
         shared.history.record(DROPPED, first, last)

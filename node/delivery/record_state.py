@@ -48,6 +48,11 @@ class RecordState(NamedTuple):
     suspicion: int = 0
     """Consecutive leases lost to a crash or timeout. Above 0, the record is a suspected poison message."""
 
+    @property
+    def attempts(self) -> int:
+        """The deliveries that count toward `max_deliveries`."""
+        return self.deliveries - self.excused
+
     def with_kind(
         self, kind: int, until_ms: int = NEVER_MS, lease_id: int = -1, consumer: str = "", leased_ms: int = 0
     ) -> RecordState:

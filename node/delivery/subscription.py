@@ -40,11 +40,13 @@ from typing import NamedTuple, Protocol
 
 from cluster.model.rules import STRICT_REQUEUED_LEVEL
 from cluster.model.subscription_settings import READ_UNCOMMITTED
-from node.delivery import record_state
+from node.delivery import discard_counts, record_state
 from node.delivery.attributes import RecordAttributes
 from node.delivery.fairness.fair_order import FairOrder
 from node.delivery.history import (
     ABORTED,
+    ACKED,
+    CANCELLED,
     CONSUMER_GONE,
     DISCARDED,
     DROPPED,
@@ -92,7 +94,7 @@ from node.delivery.record_state import (
 )
 from node.structures.incremental_free import Garbage
 from node.structures.packed_ranges import PackedRanges
-from node.structures.ranges import Range, Ranges, extend, normalize, subtract
+from node.structures.ranges import Range, Ranges, RangeSet, extend, normalize, subtract
 from node.structures.run_map import HIGHEST_OFFSET
 
 DUE_RUNS_MAX = 400
@@ -113,6 +115,9 @@ LeaseItem = Sequence[int]
 Leased = tuple[int, int, int]
 """(first offset, last offset, delivery count) of leased records."""
 
+Ending = tuple[int, int, int, int]
+"""(first offset, last offset, history event, attempts) of records that will not be delivered again."""
+
 
 class Gaps(Protocol):
     """The offset gaps that compaction left in a topic (node/state/compaction.py)."""
@@ -128,6 +133,8 @@ class Settled(NamedTuple):
     """The number of records settled."""
     lost: list[Range]
     """Normalized ranges that the given leases do not hold. These records were left unchanged."""
+    cancelled: Sequence[Range] = ()
+    """For an extension, the ranges whose holder should stop working on them."""
 
 
 class SharedSubscription:
@@ -142,6 +149,10 @@ class SharedSubscription:
         """Records that the current command dead-lettered. The partition state moves them to the outbox."""
         self.dropped_now: Counter[str] = Counter()
         """Records that the current log entry discarded, by reason (node/delivery/discard_counts.py)."""
+        self.endings: list[Ending] | None = None
+        """The records that the current command has ended, if the queue has had jobs (node/state/jobs/)."""
+        self.cancelling: RangeSet | None = None
+        """The leased records that a client has cancelled. They are discarded instead of requeued."""
         self.group_turns = GroupTurns()
         """The leader's order of message groups for SQS receives. Not replicated."""
         self.garbage: list[Garbage] = []
@@ -190,6 +201,7 @@ class SharedSubscription:
     def skip(self, first: int, last: int, reason: int = DUPLICATE) -> None:
         """Mark just-appended records as done without delivering them. `reason` is the history event."""
         self.history.record(reason, first, last)
+        self.note_ending(first, last, reason)
         self.window.extend_over(first, last)
 
     def lease(
@@ -352,11 +364,24 @@ class SharedSubscription:
         """Acknowledge leased records, so that they are never redelivered."""
 
         def ack_run(first: int, last: int, state: RecordState) -> None:
-            self.history.ack(log_time_ms, first, last, state)
+            self.note_ack(log_time_ms, first, last, state)
             self.window.leave(first, last, state)
             self.window.finish(first, last)
 
         return self._settle(items, ack_run)
+
+    def note_ack(self, log_time_ms: int, first: int, last: int, state: RecordState) -> None:
+        self.history.ack(log_time_ms, first, last, state)
+        if self.endings is not None or self.cancelling is not None:
+            self.note_ending(first, last, ACKED, state)
+
+    def note_ending(self, first: int, last: int, event: int, state: RecordState = UNDELIVERED) -> None:
+        """Call this for all records that will not be delivered again, whatever the cause."""
+        if self.endings is not None:
+            self.endings.append((first, last, event, state.attempts))
+        if self.cancelling is not None:
+            self.cancelling.remove(first, last)
+            self.cancelling = self.cancelling or None
 
     def ack_soft(self, log_time_ms: int, items: Iterable[LeaseItem]) -> Settled:
         """Acknowledge records delivered under soft leases, which exist only in the leader's memory.
@@ -371,13 +396,13 @@ class SharedSubscription:
             in_window = window.states.within(first, last) if first < window.end else ()
             for low, high, state in in_window:
                 if state.kind == READY:
-                    self.history.ack(log_time_ms, low, high, state if state.deliveries else SOFTLY_DELIVERED)
+                    self.note_ack(log_time_ms, low, high, state if state.deliveries else SOFTLY_DELIVERED)
                     window.leave(low, high, state)
                     window.finish(low, high)
                     extend(acked, low, high)
             if last >= window.end:
                 low = max(first, window.end)
-                self.history.ack(log_time_ms, low, last, SOFTLY_DELIVERED)
+                self.note_ack(log_time_ms, low, last, SOFTLY_DELIVERED)
                 window.extend_over(low, last)
                 extend(acked, low, last)
             count += sum(high - low + 1 for low, high in acked)
@@ -437,7 +462,11 @@ class SharedSubscription:
         def extend_run(first: int, last: int, state: RecordState) -> None:
             self.window.set_deadline(first, last, state, until_ms)
 
-        return self._settle(items, extend_run)
+        settled = self._settle(items, extend_run)
+        if self.cancelling is None:
+            return settled
+        cancelled = [part for _, first, last in items for part in self.cancelling.within(first, last)]
+        return settled._replace(cancelled=cancelled)
 
     def _settle(self, items: Iterable[LeaseItem], change: Callable[[int, int, RecordState], None]) -> Settled:
         """Call `change` for each offset range in `items` that is still held under the item's lease id."""
@@ -644,6 +673,13 @@ class SharedSubscription:
         count_delivery: bool = True,
     ) -> None:
         """Make records leasable again after `delay_ms`, unless they have reached `max_deliveries`."""
+        if self.cancelling is not None and (cancelled := self.cancelling.within(first, last)):
+            for low, high in cancelled:
+                self.window.leave(low, high, state)
+                self.discard_cancelled(low, high, state)
+            for low, high in subtract([(first, last)], cancelled):
+                self.requeue(low, high, state, log_time_ms, delay_ms, count_delivery)
+            return
         self.window.leave(first, last, state)
         max_deliveries = self.rules.max_deliveries
         ends_delivery = state.kind != DELAYED and count_delivery
@@ -709,6 +745,18 @@ class SharedSubscription:
         state = state._replace(excused=excused, suspicion=suspicion)
         self.requeue(first, last, state, log_time_ms, delay_ms)
 
+    def mark_cancelling(self, first: int, last: int) -> None:
+        if self.cancelling is None:
+            self.cancelling = RangeSet()
+        self.cancelling.add(first, last)
+
+    def discard_cancelled(self, first: int, last: int, state: RecordState) -> None:
+        """Call `window.leave` first."""
+        self.history.record(CANCELLED, first, last, state)
+        self.note_ending(first, last, CANCELLED, state)
+        self.dropped_now[discard_counts.CANCELLED] += last - first + 1
+        self.window.finish(first, last)
+
     def dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:
         """Dead-letter or discard records according to the rules. Call `window.leave` first."""
         if reason == EXPIRED:
@@ -719,12 +767,14 @@ class SharedSubscription:
             self.dead_letter(first, last, state, reason)
         else:
             self.history.record(DISCARDED + reason, first, last, state)  # each reason has its own event code
+            self.note_ending(first, last, reason, state)
             self.dropped_now[record_state.REASONS[reason]] += last - first + 1
             self.window.finish(first, last)
 
     def dead_letter(self, first: int, last: int, state: RecordState, reason: int) -> None:
         self.new_dead_letters.append((first, last, reason))
         self.history.record(reason, first, last, state)
+        self.note_ending(first, last, reason, state)
         self.window.enter(first, last, moving_state(state))
         self.window.advance_groups(first, last)
 
@@ -737,6 +787,7 @@ class SharedSubscription:
         for low, high, state in self.window.states.within(first, last):
             if state.kind == DEAD_LETTER_PENDING:
                 self.history.record(event, low, high, state, queue=queue)
+                self.note_ending(low, high, MOVED, state)  # a dead letter has ended before, but not in a redrive
                 self.window.leave(low, high, state)
                 self.window.finish(low, high)
                 count += high - low + 1
@@ -762,12 +813,14 @@ class SharedSubscription:
         for low, high, state in window.states.within(first, last):
             if state.kind in kinds:
                 self.history.record(DROPPED, low, high, state)
+                self.note_ending(low, high, DROPPED, state)
                 window.withdraw(low, high, state)
                 window.finish(low, high)
                 count += high - low + 1
         first = max(first, window.end)
         if first <= last:
             self.history.record(DROPPED, first, last)
+            self.note_ending(first, last, DROPPED)
             window.extend_over(first, last)
             count += last - first + 1
         return count

@@ -52,6 +52,7 @@ def finish_locked(shared: SharedSubscription, first: int, last: int, reason: int
     for low, high, state in shared.window.states.within(first, last):
         if state.kind == HELD:
             shared.history.record(reason, low, high, state)
+            shared.note_ending(low, high, reason, state)
             if reason == ACKED:
                 shared.history.acked_records += high - low + 1
             shared.window.leave(low, high, state)

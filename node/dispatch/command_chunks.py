@@ -114,13 +114,14 @@ def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
 class _CombinedResult:
     """Merges the results of a command that was split into several parts."""
 
-    __slots__ = ("_error", "_left", "_lost", "_records", "_waiter")
+    __slots__ = ("_cancelled", "_error", "_left", "_lost", "_records", "_waiter")
 
     def __init__(self, chunks: int, waiter: Waiter) -> None:
         self._left = chunks
         self._waiter = waiter
         self._records = 0
         self._lost: list[Range] = []
+        self._cancelled: tuple[Range, ...] = ()
         self._error: PlaitError | None = None
 
     def on_result(self, result: Settled | PlaitError) -> None:
@@ -130,9 +131,10 @@ class _CombinedResult:
         else:
             self._records += result.records
             self._lost += result.lost
+            self._cancelled += tuple(result.cancelled)
         self._left -= 1
         if not self._left:
-            self._waiter(self._error or Settled(self._records, normalize(self._lost)))
+            self._waiter(self._error or Settled(self._records, normalize(self._lost), self._cancelled))
 
 
 def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter) -> None:

@@ -37,6 +37,7 @@ from node.partition.context import PartitionContext
 from node.partition.counters import TrafficCounters
 from node.partition.dead_letters.movers import Movers
 from node.partition.handover import PartitionNote
+from node.partition.jobs.requests import JobRequests
 from node.partition.leader import PROPOSING_MESSAGES, PartitionLeader
 from node.partition.length_limit import admission_limits, length_limit_of
 from node.partition.log_clock import LogClock
@@ -130,6 +131,7 @@ class Partition(Actor):
         self.publishes.stamps_append_time = stamps_append_time(topic.settings)
         self.retention = Retention(self.state, log)
         self._stream_runs: StreamRuns | None = None
+        self._jobs: JobRequests | None = None
         self.tasks = context.tasks
         self.publishes.length.credit = self._amqp_credit
         self.publishes.may_drop_from = context.dead_letters_may_be_dropped
@@ -152,6 +154,12 @@ class Partition(Actor):
         if self._stream_runs is None:
             self._stream_runs = StreamRuns(self, self._log_with_current_tier)
         return self._stream_runs
+
+    @property
+    def jobs(self) -> JobRequests:
+        if self._jobs is None:
+            self._jobs = JobRequests(self, self._context)
+        return self._jobs
 
     def _log_with_current_tier(self) -> TieredLog:
         return TieredLog(self.log, FixedTier(self.state.tier), self._context.archive)
@@ -482,6 +490,7 @@ class Partition(Actor):
             self.leader = None
             self.failure = self._not_serving_error(change)
             leader.stop(self.refusal(), now_ns)
+            self._wake_job_waiters()
         self._is_follower = change.role is Role.FOLLOWER
         if change.role is Role.LEADER and change.ready:
             self.leader = PartitionLeader(self, self._context, change.term)
@@ -495,6 +504,10 @@ class Partition(Actor):
         if change.ready or change.role is Role.FENCED:
             # Set the event, and replace it with a shared one that is already set, to save memory.
             self.settled = set_and_share(self.settled)
+
+    def _wake_job_waiters(self) -> None:
+        if self._jobs is not None:
+            self._jobs.waiters.wake_all()
 
     def _not_serving_error(self, change: RoleChange) -> PlaitError:
         """Return the value for `failure`.
@@ -517,6 +530,7 @@ class Partition(Actor):
         reject_all(messages, error)
         if self.leader is not None:
             self.leader.stop(error, self._context.clock.monotonic_ns())
+        self._wake_job_waiters()
         self.fetches.fail(error)
         self._context.on_leadership(self.group, False)
         self.group.stop()

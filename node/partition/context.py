@@ -31,7 +31,7 @@ from node.state.transactions import Transactions
 from plait.wire.errors import Unavailable
 from plait.wire.headers.dead_letters import Headers
 from replication.group.driver import Group
-from replication.machine.interface import Entry
+from replication.machine.interface import Entry, Range
 from replication.runtime.actor import Actor, ActorScheduler, ActorTasks
 from replication.runtime.environment import Clock, ObjectStore, Tasks
 from replication.runtime.promise import Promise, rejected, resolved
@@ -116,6 +116,10 @@ class PartitionContext:
         Unavailable("there are no other nodes")
     )
     """Requests a partition's end offset, as a `Located`, from the leader of its Raft group."""
+    await_jobs: Callable[[int, list[Range]], Promise[list[Range]]] = lambda group, ranges: rejected(
+        Unavailable("there are no other partitions")
+    )
+    """Waits a while for jobs of a Raft group to end, and returns the ranges that still have unfinished ones."""
     find_unread: Callable[[Topic], Promise[int | None]] = lambda topic: resolved(None)
     """Requests the lowest offset of a stream that a group or subscription with committed offsets still needs."""
     on_leadership: Callable[[Group, bool], None] = lambda group, leads: None

@@ -5,14 +5,14 @@ from __future__ import annotations
 import cbor2
 
 from cluster.model.features import LEVEL_11
-from cluster.model.level_rules import PLAIN, UNDECLARED, Each, Kind, Kinds, Record, Row, level_of, tuple_row
+from cluster.model.level_rules import PLAIN, UNDECLARED, Each, Kind, Kinds, Record, Row, When, level_of, tuple_row
 from node.delivery.attributes import RecordAttributes
 from node.records import entries
 from node.records.redis.stream_ids import Stamp, Trim
 from node.state.commands.table import COMMAND_LEVELS
 from replication.machine.interface import Proposal
 
-_ATTRIBUTES = tuple_row(RecordAttributes)
+_ATTRIBUTES = tuple_row(RecordAttributes, job=When("a job", bool, LEVEL_11))
 _STAMP = tuple_row(Stamp, trims=Record(tuple[int, Trim]), program=LEVEL_11)
 BATCH_FLAGS = Kinds(
     {
@@ -22,6 +22,7 @@ BATCH_FLAGS = Kinds(
         entries.HAS_PRODUCERS: Kind("HAS_PRODUCERS", PLAIN, Row({})),
         entries.KEEPS_PRODUCERS: Kind("KEEPS_PRODUCERS", PLAIN, Row({})),
         entries.DEDUPLICATES_ANYWHERE: Kind("DEDUPLICATES_ANYWHERE", LEVEL_11, Row({})),
+        entries.HAS_OUTCOMES: Kind("HAS_OUTCOMES", LEVEL_11, Row({})),
     }
 )
 BATCH_VERSIONS = Kinds(

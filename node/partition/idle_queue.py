@@ -44,4 +44,9 @@ async def is_empty(log: GroupLog) -> bool:
     except Exception:  # the node then opens the queue normally, which meets the error and reports it
         return False
     # A queue that is being restored, or has expired and awaits its deletion, has work to do even if it is empty.
-    return state.start_offset == state.next_offset and not (state.imported.is_active or state.usage.expired)
+    has_ended_jobs = state.jobs is not None and bool(state.jobs.ledger.generations)
+    return (
+        not has_ended_jobs
+        and state.start_offset == state.next_offset
+        and not (state.imported.is_active or state.usage.expired)
+    )

@@ -40,6 +40,9 @@ from node.partition.consuming.tenant_scan import TenantScans
 from node.partition.context import PartitionContext
 from node.partition.dead_letters.movers import Movers
 from node.partition.handover import AwaitedConsumers, HeldForOne, HeldRequests, PartitionNote
+from node.partition.jobs.batches import HeldJobs
+from node.partition.jobs.outcomes import with_outcomes
+from node.partition.jobs.retention import JobRetention
 from node.partition.log_clock import LogClock
 from node.partition.mailbox import (
     Alarm,
@@ -107,6 +110,7 @@ class LeaderReplica(Protocol):
     def refusal(self) -> PlaitError: ...
     def when_confirmed(self, message: Fetch | Locate, respond: Callable[[], None]) -> None: ...
     def schedule_turn(self) -> None: ...
+    def post_or_reject(self, message: Submit) -> None: ...
     def put_back(self, messages: list[Any]) -> None: ...
     def advance_alarm(self, deadlines_ns: Sequence[int | None], not_before_ns: int = 0) -> None: ...
 
@@ -122,7 +126,9 @@ class PartitionLeader:
         "_fetches",
         "_has_offered_all",
         "_held",
+        "_held_jobs",
         "_is_upgrading",
+        "_job_retention",
         "_lifecycle",
         "_orphans",
         "_policy",
@@ -169,6 +175,8 @@ class PartitionLeader:
         self._orphans = OrphanedLeases(state, context.is_up, context.has_exited)
         self._receives: ReceiveHandler | None = None  # created by the first pull receive
         self._ack_delay = AckDelay()
+        self._held_jobs: HeldJobs | None = None  # created for the first callback of a batch
+        self._job_retention: JobRetention | None = None  # created for the first job
         self.tenant_scans: TenantScans | None = None  # created for the first fair subscription
         self._held: HeldRequests | None = None  # set during a handover, on both leaders, and for an `Exclusive`
         self._has_offered_all = False  # whether a predecessor has offered its last records to its consumers
@@ -205,6 +213,7 @@ class PartitionLeader:
         self._set_task_term(self._term)
         self.upgrade_priorities()
         self._poll_tenants()
+        self._poll_jobs()
         replica.schedule_turn()
 
     def stop(self, error: PlaitError, now_ns: int) -> None:
@@ -223,6 +232,24 @@ class PartitionLeader:
         self._set_task_term(0)
         if self.tenant_scans is not None:
             self.tenant_scans.stop()
+        if self._held_jobs is not None:
+            self._held_jobs.is_stopped = True
+
+    def _poll_jobs(self) -> None:
+        jobs = self._state.jobs
+        if jobs is None:
+            return
+        if self._job_retention is None:
+            self._job_retention = JobRetention(self.proposals)
+        if jobs.held:
+            if self._held_jobs is None:
+                self._held_jobs = HeldJobs(self._replica.name, self._state, self._context, self._post_command)
+            self._held_jobs.poll(jobs.held)
+
+    def _post_command(self, command: list[Any]) -> Promise[Any]:
+        message = Submit(command)
+        self._replica.post_or_reject(message)
+        return message.promise
 
     def _poll_tenants(self) -> None:
         """Find out each new record's tenant, for the "fair" subscriptions, in which tenants take turns.
@@ -335,6 +362,8 @@ class PartitionLeader:
             self._replica.subscription_sync.poll()
         if self._state.may_be_fair:
             self._poll_tenants()
+        if self._state.jobs is not None:
+            self._poll_jobs()
         dispatcher = self._dispatcher
         publishes = self._publishes
         if self._receives is None:
@@ -402,7 +431,9 @@ class PartitionLeader:
         tap = self._context.tap
         replica = self._replica
         parts = None
-        if tap is not None:  # only with --testing, whose controls can replace an ack with two commands
+        if (
+            tap is not None and not message.outcomes
+        ):  # only with --testing, whose controls can replace an ack with two commands
             parts = tap.split_ack(replica.topic.name, replica.group.group, message.command)
         if parts:
             ack, other = parts
@@ -410,6 +441,9 @@ class PartitionLeader:
             for part, on_result in self._dispatcher.soft.split_ack(ack, both):
                 self.proposals.add(part, on_result)
             self.proposals.add(other, both)
+        elif message.outcomes:
+            command = with_outcomes(self._publishes, message.command, message.outcomes)
+            self._settle(command, waiter, now_ns)
         elif kind == lease_commands.claim_idle.number:
             self._claim(message)
         elif kind == lease_commands.adopt.number:
@@ -751,6 +785,9 @@ class PartitionLeader:
         # At time 0 no record is too old, so only the size counts.
         aging_time_ms = log_time_ms if may_delete_by_age else 0
         self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, aging_time_ms))
+        if self._job_retention is not None and (jobs := self._state.jobs) is not None:
+            topic = self._replica.topic
+            self._job_retention.check(jobs.ledger, topic, log_time_ms, may_delete_by_age=may_delete_by_age)
         if may_delete_by_age:
             self._queue_retention.check(log_time_ms)
             if self._replica.cleaner is not None:
@@ -811,6 +848,9 @@ class PartitionLeader:
             deadlines_ns += self._fetches.next_deadline_ns, self._next_housekeeping_ns()
             if (aged_ms := self._queue_retention.next_ms()) is not None:
                 deadlines_ns.append(self._deletion_due_ns(aged_ms))
+            if self._job_retention is not None and (jobs := self._state.jobs) is not None:
+                forget_ms = self._job_retention.next_ms(jobs.ledger, self._replica.topic)
+                deadlines_ns.append(self._deletion_due_ns(forget_ms))
             deadlines_ms += self._lifecycle.next_ms(), self._orphans.next_ms, *self._expiry.deadlines_ms()
         for due_ms in deadlines_ms:
             if due_ms is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec import Struct, field
@@ -52,6 +53,8 @@ class Submit(Struct):
 
     command: list[Any]
     promise: Promise[Any] = field(default_factory=Promise)
+    outcomes: Sequence[bytes] = ()
+    """For an ack, return or reject of jobs, the encoded `Outcome` of each offset."""
 
 
 class Exclusive(Struct):

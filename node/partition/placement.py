@@ -47,7 +47,7 @@ class Placement:
         runs = publish.header_options or []
         if len(runs) > OPTION_CHANGES_MAX:  # the partition refuses it
             return resolved(None)
-        publish.validation_error = self._check_groups(topic, number, runs)
+        publish.validation_error = self._check_groups(topic, number, runs) or _check_unique(topic, number, runs)
         publish.placed_for = len(topic.groups)
         dedup_ids = list(dict.fromkeys(run.delivery.dedup for run in runs if run.delivery.dedup))
         if publish.validation_error is not None or not dedup_ids:
@@ -151,6 +151,25 @@ class Placement:
         if None in results:
             raise _cannot_check(topic, "it is being resized, or a partition has reached its limit of ids")
         return dict(zip(chain.from_iterable(chunks), chain.from_iterable(results), strict=True))
+
+
+def _check_unique(topic: Topic, number: int, runs: Sequence[OptionRun]) -> BadRequest | None:
+    """A unique key without a message group must be in the partition that it hashes to."""
+    count = len(topic.groups)
+    misplaced = []
+    for run in runs:
+        group, _, key = run.job_options.unique.partition("\0")
+        if key and not group and partition_for_key(key.encode(), count) != number:
+            misplaced.append(run)
+    if not misplaced:
+        return None
+    error = refusal(
+        misplaced,
+        f"a unique key does not belong in partition {number} of the {count} of {topic.name}; nothing was stored: "
+        "name no partition, or in Kafka use the unique key as the key, with the murmur2 partitioner",
+    )
+    error.details["partitions"] = count
+    return error
 
 
 def _cannot_check(topic: Topic, cause: str) -> Overloaded:

@@ -59,17 +59,19 @@ from node.records.delivery_options import (
 )
 from node.records.entries import (
     DEDUPLICATES_ANYWHERE,
+    HAS_OUTCOMES,
     KEEPS_PRODUCERS,
     KEEPS_SENDERS,
     KIND_BATCH,
     PRODUCER,
     encode_batch,
 )
+from node.records.job_options import ORDINARY_JOB, in_partition
 from node.records.redis.stream_ids import ID_MAX
 from node.records.tenants import may_have_sqs_groups
 from node.records.validation import INLINE_PARSE_RECORDS, check_keys
 from node.state.commands import queues
-from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS
+from node.state.dead_letter_outbox import OUTBOX_PRODUCERS, ROUTED_PRODUCERS, is_outbox_of_queue
 from node.state.dedup import KNOWN_DUPLICATE
 from node.state.forward_dedup import NO_FORWARD_ID, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -79,6 +81,7 @@ from plait.common.plural import plural
 from plait.wire.batch import BatchHeader, assigned, read_header
 from plait.wire.batch.header import with_max_timestamp
 from plait.wire.errors import (
+    FEATURE_LEVEL,
     BadRequest,
     Closed,
     InUse,
@@ -174,6 +177,8 @@ class Publish(Struct):
     """The indexes of records that are stored only to be dropped or dead-lettered, because the queue is full."""
     appends: AppendRequest | None = None
     """The stream appends that the batch holds. Those that get no ID are removed from it before it is proposed."""
+    is_outcomes: bool = False
+    """Whether the records are jobs' results and errors, and not messages."""
 
 
 class PublishHandler:
@@ -352,6 +357,13 @@ class PublishHandler:
             if publish.origin != NO_FORWARD_ID:
                 self._by_forward_id[publish.origin] = publish
 
+    def propose_outcomes(self, batch: bytes) -> int:
+        """Propose jobs' results or errors, and return their first offset. As for acks, no limit applies."""
+        first = self.proposed_next
+        self._unleasable.append(first)
+        self._propose(Publish(batch, read_header(batch), client="", is_outcomes=True))
+        return first
+
     def validator(self, publish: Publish, *, queued: bool) -> Callable[[int], list[OptionRun] | None] | None:
         """Return the potentially slow check to run before `offer`, or None if the batch needs none.
 
@@ -390,6 +402,9 @@ class PublishHandler:
         """Acknowledge a committed batch to its producer. Call `tick` afterwards to admit waiting publishes."""
         if self._state.usage.expired:  # the queue was found empty or unused before this batch arrived
             self.on_failed(publish, self._being_deleted_error(), now_ns)
+            return
+        if publish.is_outcomes:
+            self._mark_leasable(publish)
             return
         traffic = self.traffic
         traffic.batches += 1
@@ -610,7 +625,7 @@ class PublishHandler:
         )
         if not (is_outdated or self.is_held_for_resize()):
             return False
-        return any(run.delivery.group or run.delivery.dedup for run in publish.options)
+        return any(run.delivery.group or run.delivery.dedup or run.job_options.unique for run in publish.options)
 
     def _check_length(self, publish: Publish, limit: LengthLimit, now_ns: int) -> PlaitError | None:
         """Set `publish.sizes`, `zero_ttl` and `dropped`. Return an error if the length limit rejects the batch."""
@@ -718,7 +733,7 @@ class PublishHandler:
             batch = with_max_timestamp(batch, self.log_time_ms, append_time=True)
         parts = assigned(batch, self.proposed_next, self.term)  # with its base offset and leader epoch set
         attributes = self._attributes(publish)
-        if self.length.limit is not None:
+        if self.length.limit is not None and not publish.is_outcomes:
             expiries_ms = (attrs.expires_at_ms for attrs in attributes if attrs.expires_at_ms)
             self._newest_expiry_ms = min(expiries_ms, default=0)
         if publish.sizes:
@@ -729,6 +744,8 @@ class PublishHandler:
             self.length.drop(self.proposed_next + index for index in publish.dropped)
         # These flags tell the replicas to keep deduplication entries for longer (node/records/entries.py).
         flags = KEEPS_SENDERS
+        if publish.is_outcomes:
+            flags |= HAS_OUTCOMES
         if self.is_in_grace_period:
             flags |= KEEPS_PRODUCERS
         if publish.duplicate_ids or (attributes and not self._state.is_queue):
@@ -802,7 +819,28 @@ class PublishHandler:
         if not publish.options:
             return None
         unsupported = unsupported_options(self._name, settings, publish.options) if is_from_client else None
-        return unsupported or self._check_option_limits(publish)
+        return unsupported or self._resolve_jobs(publish) or self._check_option_limits(publish)
+
+    def _resolve_jobs(self, publish: Publish) -> PlaitError | None:
+        """Adjust the jobs among `publish.options` to this partition. Return an error if it cannot honour them."""
+        jobs = [run for run in publish.options if run.job]
+        if not jobs:
+            return None
+        header = publish.header
+        is_from_client = header.producer_id < OUTBOX_PRODUCERS
+        has_level = self.features() >= LEVEL_11
+        if is_from_client and not has_level:
+            error = refusal(jobs, "jobs need feature level 11; nothing was stored: upgrade all nodes")
+            error.details["reason"] = FEATURE_LEVEL
+            return error
+        special = [run for run in jobs if run.job != ORDINARY_JOB]
+        if header.is_transactional and any(run.job_options.unique or run.job_options.after for run in special):
+            return refusal(special, "a transaction cannot publish a unique job or a callback; nothing was stored")
+        if is_outbox_of_queue(header.producer_id) or not has_level:  # the job has ended in its own queue
+            publish.options = [run._replace(job=b"") for run in publish.options]
+        elif special:
+            publish.options = [run._replace(job=in_partition(run.job, self._partition)) for run in publish.options]
+        return None
 
     def _resolve_topic_options(self, publish: Publish, runs: list[OptionRun]) -> PlaitError | None:
         """Like `_resolve_options`, for a topic, which honours only deduplication ids."""
@@ -858,7 +896,10 @@ class PublishHandler:
                 for attrs in attributes
             ]
         # A plain record has no delay, priority, message group or deduplication id, and can be leased at once.
-        if any(not attrs.is_plain for attrs in attributes) and not publish.header.is_transactional:
+        if (
+            any(not attrs.is_plain or attrs.job not in (b"", ORDINARY_JOB) for attrs in attributes)
+            and not publish.header.is_transactional
+        ):
             leasable_records = self._deliverable_at_once(attributes)
             if leasable_records < publish.header.count:
                 self._unleasable.append(self.proposed_next + leasable_records)
@@ -870,7 +911,7 @@ class PublishHandler:
         This applies to records with priorities. As in RabbitMQ, idle consumers get them in the order of arrival.
         Sorting them by priority would have to wait for the commit, during which a short TTL could end.
         """
-        if any(attrs.deliver_at_ms or attrs.group or attrs.dedup for attrs in attributes):
+        if any(attrs.deliver_at_ms or attrs.group or attrs.dedup or attrs.job for attrs in attributes):
             return 0
         credit = self.length.credit()  # how many more messages the AMQP consumers can take
         if not credit:
@@ -880,7 +921,7 @@ class PublishHandler:
 
     def _mark_leasable(self, publish: Publish) -> None:
         """Allow leasing a batch that had to commit first, because it is transactional or has delivery options."""
-        if publish.options or publish.header.is_transactional:
+        if publish.options or publish.header.is_transactional or publish.is_outcomes:
             while self._unleasable and self._unleasable[0] < self._state.next_offset:
                 self._unleasable.pop(0)
 

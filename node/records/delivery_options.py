@@ -18,6 +18,7 @@ from cluster.model.rules import STRICT_PRIORITY_DEFAULT, strict_level
 from cluster.model.topic_settings import QueueSettings, Settings, TopicSettings
 from node.delivery.attributes import RecordAttributes
 from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
+from node.records.job_options import HELD_UNTIL_MS, ORDINARY_JOB, JobOptions, decode_job_options, read_job_options
 from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED
 from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, sections
@@ -36,6 +37,7 @@ from plait.wire.headers.delivery import (
     Delivery,
     read_delivery,
 )
+from plait.wire.headers.jobs import AFTER, TASK, UNIQUE
 from plait.wire.headers.protocols import AMQP_PROPERTIES
 from plait.wire.queue_arguments import AMQP_PRIORITY
 from plait.wire.tenants import SQS_FIFO_SUFFIX
@@ -52,10 +54,18 @@ class OptionRun(NamedTuple):
     """The priority that an AMQP publisher gave them, which replaces that of `delivery`; or 0."""
     message_id: str = ""
     """The MESSAGE_ID header of a record with a deduplication id."""
+    job: bytes = b""
+    """The encoded `JobOptions`, if the records are jobs."""
+
+    @property
+    def job_options(self) -> JobOptions:
+        return NO_JOB_OPTIONS if self.job in (b"", ORDINARY_JOB) else decode_job_options(self.job)
 
 
-OptionCache = dict[bytes, tuple[Delivery, int, str]]
-"""(delivery options, AMQP priority, message id) by encoded headers, which most records share."""
+Options = tuple[Delivery, int, str, bytes]
+"""The fields of an `OptionRun` after its indexes."""
+OptionCache = dict[bytes, Options]
+"""By encoded headers, which most records share."""
 
 MESSAGE_ID = "sqs.id"
 """The header with the id that the SQS gateway gave a message. A duplicate's sender gets the original's id."""
@@ -64,9 +74,10 @@ CONTENT_BASED_DEDUPLICATION = "sqs.ContentBasedDeduplication"
 """The attribute in which the SQS gateway stores that setting of a FIFO queue."""
 
 NO_OPTIONS = Delivery()
+NO_JOB_OPTIONS = JobOptions()
 _NO_HEADERS = b"\0"
 """The encoding of an empty list of headers."""
-_OPTION_NAME = re.compile("|".join(map(re.escape, sorted({*ONCE, GROUP, PRIORITY}))).encode())
+_OPTION_NAME = re.compile("|".join(map(re.escape, sorted({*ONCE, GROUP, PRIORITY, TASK, AFTER}))).encode())
 """Matches the header name of any delivery option.
 
 ONCE is the set of delay, TTL and deduplication headers. They apply only once: in the message's first queue.
@@ -170,21 +181,22 @@ def _add_options(
         if options is None:
             options = _read(headers, first, is_strict, is_topic)
             cache[headers] = options
-        delivery, _, _ = options
+        delivery, _, _, job = options
         previous = option_runs[-1] if option_runs else None
-        if delivery.dedup:  # each record is deduplicated separately
+        if delivery.dedup or job not in (b"", ORDINARY_JOB):  # these options apply to each record separately
             option_runs.extend(OptionRun(index, index, *options) for index in range(first, stop))
-        elif previous and (previous.delivery, previous.amqp_priority, previous.message_id) == options:
+        elif previous and previous[2:] == options:
             option_runs[-1] = OptionRun(previous.first, stop - 1, *options)  # extends the previous run
         else:
             option_runs.append(OptionRun(first, stop - 1, *options))
 
 
-def _read(headers: bytes, index: int, is_strict: bool, is_topic: bool) -> tuple[Delivery, int, str]:
-    """Parse the headers of the record at `index` into (delivery options, AMQP priority, message id)."""
+def _read(headers: bytes, index: int, is_strict: bool, is_topic: bool) -> Options:
+    """Parse the headers of the record at `index`."""
     pairs = read_headers(headers)
     try:
         delivery = read_delivery(pairs) or NO_OPTIONS
+        job = read_job_options(dict(pairs), delivery)
     except BadRequest as error:
         raise BadRequest(f"record {index} of the batch: {error.message}") from error
     amqp_priority = 0
@@ -205,7 +217,7 @@ def _read(headers: bytes, index: int, is_strict: bool, is_topic: bool) -> tuple[
         amqp_priority = 0
     if is_topic and delivery.ttl_ms is not None and _has_property(pairs, "expiration"):
         delivery = delivery._replace(ttl_ms=None)
-    return delivery, amqp_priority, message_id.decode(errors="replace")
+    return delivery, amqp_priority, message_id.decode(errors="replace"), job
 
 
 def _has_property(pairs: Iterable[tuple[str, bytes | None]], name: str) -> bool | None:
@@ -231,10 +243,10 @@ def check_message_options(name: str, settings: Settings, headers: bytes) -> None
 def unsupported_options(name: str, settings: Settings, runs: Sequence[OptionRun]) -> BadRequest | None:
     """Return an error if a topic or queue cannot honour the options that a client has set."""
     if isinstance(settings, TopicSettings):
-        refused = [run for run in runs if _queue_only(run.delivery)]
+        refused = [run for run in runs if _queue_only(run)]
         if not refused:
             return None
-        headers = ", ".join(_queue_only(refused[0].delivery))
+        headers = ", ".join(_queue_only(refused[0]))
         return refusal(
             refused, f"{name} is a topic, which cannot honour {headers}; nothing was stored: use a queue"
         )
@@ -272,8 +284,9 @@ def missing_fifo_options(name: str, settings: Settings, runs: Sequence[OptionRun
     )
 
 
-def _queue_only(delivery: Delivery) -> list[str]:
+def _queue_only(run: OptionRun) -> list[str]:
     """Return the headers of the options that only a queue honours. A delay or priority of 0 asks for nothing."""
+    delivery = run.delivery
     is_set = {
         DELAY: delivery.delay_ms,
         DELIVER_AT: delivery.deliver_at_ms,
@@ -281,6 +294,8 @@ def _queue_only(delivery: Delivery) -> list[str]:
         EXPIRES_AT: delivery.expires_at_ms,
         PRIORITY: delivery.priority,
         GROUP: delivery.group,
+        UNIQUE: run.job_options.unique,
+        AFTER: run.job_options.after,
     }
     return [header for header, value in is_set.items() if value]
 
@@ -305,7 +320,8 @@ def resolve_attributes(
     option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings
 ) -> Iterator[RecordAttributes]:
     """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
-    for first, last, delivery, amqp_priority, message_id in option_runs:
+    for run in option_runs:
+        first, last, delivery, amqp_priority, message_id, job = run
         priority = min(delivery.priority, settings.max_priority)
         if settings.rules.has_strict_priorities:
             priority = strict_level(amqp_priority or delivery.priority)
@@ -315,6 +331,8 @@ def resolve_attributes(
         if delay_ms is None:  # the queue's default delay applies, unless the message names a delivery time
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms
         deliver_at_ms = max(delivery.deliver_at_ms, log_time_ms + delay_ms)
+        if job and run.job_options.after:
+            deliver_at_ms = HELD_UNTIL_MS
         ttl_ms = _least(delivery.ttl_ms, settings.message_ttl_ms)
         ttl_end_ms = None if ttl_ms is None else deliver_at_ms + ttl_ms
         expires_at_ms = _least(delivery.expires_at_ms or None, ttl_end_ms)
@@ -329,6 +347,7 @@ def resolve_attributes(
             delivery.dedup,
             log_time_ms + settings.dedup_window_ms if delivery.dedup else 0,
             message_id,
+            job=job,
         )
         _, _, *options = attrs  # without `first` and `last`
         if any(options):

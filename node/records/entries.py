@@ -61,6 +61,9 @@ KEEPS_PRODUCERS = 0x10
 DEDUPLICATES_ANYWHERE = 0x20
 """Batch entry flag from LEVEL_11 on: the attributes are a topic's, or mark another partition's duplicates."""
 
+HAS_OUTCOMES = 0x40
+"""Batch entry flag from LEVEL_11 on: the records are the results and errors of jobs, and are never delivered."""
+
 LEASE_POSITIONS = 65_536
 """Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
 
@@ -112,11 +115,13 @@ def encode_batch(
 
 def _without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
     """Omit the last fields if they are not set."""
-    if attrs.size_bytes:
+    if attrs.job:
         return attrs
+    if attrs.size_bytes:
+        return attrs[:-1]  # without `job`
     if attrs.message_id:
-        return attrs[:-1]  # without `size_bytes`
-    return attrs[:-2]  # without `message_id` too
+        return attrs[:-2]  # without `size_bytes` too
+    return attrs[:-3]
 
 
 def read_envelope(payload: Buffer) -> Envelope:

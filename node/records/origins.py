@@ -14,15 +14,18 @@ from plait.wire.amqp.properties import decode_properties
 from plait.wire.amqp.tables import MALFORMED
 from plait.wire.batch import read_headers
 from plait.wire.headers import dead_letters
+from plait.wire.headers.jobs import AFTER
 from plait.wire.headers.protocols import AMQP_PROPERTIES
 from plait.wire.headers.routing import EXCHANGE
 from plait.wire.mapping.sqs import MESSAGE_ID, SENDER
 
-_NAMES = tuple(name.encode() for name in (AMQP_PROPERTIES, SENDER, MESSAGE_ID, EXCHANGE, dead_letters.REASON))
+_NAMES = tuple(
+    name.encode() for name in (AMQP_PROPERTIES, SENDER, MESSAGE_ID, EXCHANGE, dead_letters.REASON, AFTER)
+)
 
 
 class Origin(NamedTuple):
-    kind: Literal["user", "message id", "exchange", "dead letter"]
+    kind: Literal["user", "message id", "exchange", "dead letter", "awaited jobs"]
     name: str
     header: str
     """The header that says so."""
@@ -50,6 +53,9 @@ def origins_in(headers: dead_letters.Headers) -> Iterator[Origin]:
             yield Origin("message id", "", name)
         elif name == EXCHANGE:
             yield Origin("exchange", _text(value), name)
+        elif name == AFTER:
+            _, _, queue = value.partition(b"@")
+            yield Origin("awaited jobs", _text(queue), name)
     for death in dead_letters.read_deaths(headers):
         yield Origin("dead letter", death.queue, f"{dead_letters.PREFIX}*")
 

@@ -24,6 +24,7 @@ from node.delivery.subscription import SharedSubscription
 from node.recovery.replay import ReplayedPartition
 from node.state.dead_letter_outbox import Outbox
 from node.state.forward_dedup import ForwardDedupTable
+from node.state.jobs.endings import collect_endings
 from node.state.machine import PartitionState
 from node.state.producers import ProducerTable
 from node.state.redrive import Redrive
@@ -185,6 +186,10 @@ def discard_unreadable(partition: ReplayedPartition) -> None:
             while resume_at <= last:  # each `purge` does a bounded amount of work
                 dropped, resume_at = purge(shared, state.log_time_ms, resume_at, last + 1, leased=True)
                 shared.dropped_now[DAMAGED] += dropped
+        collect_endings(state.jobs, shared, state.log_time_ms)
+    if state.jobs is not None:
+        for first, last in lost:
+            state.jobs.kept.remove(first, last)  # their ids then read as unknown
     state.redrive = Redrive()
     state.discards.collect(state.shared, replicated=True)
     if not state.is_queue:

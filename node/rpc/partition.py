@@ -166,7 +166,7 @@ class CommandRpc(MailboxRpc[Any]):
     def level(self) -> int:
         return max(self.SINCE, command_level(self.command))
 
-    def message(self, promise: Promise[Any]) -> object:
+    def message(self, promise: Promise[Any]) -> Submit:
         return Submit(self.command, promise=promise)
 
     def encode_request(self) -> Response:
@@ -194,13 +194,16 @@ class SettleLeasesRpc(CommandRpc):
 
     @classmethod
     def encode_response(cls, result: Settled) -> Response:
-        return [result.records], [encode_plain([list(lost) for lost in result.lost])]
+        fields: list[Any] = [result.records]
+        if result.cancelled:
+            fields.append([list(cancelled) for cancelled in result.cancelled])
+        return fields, [encode_plain([list(lost) for lost in result.lost])]
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Settled:
-        records = fields[0]
+        records, *optional = fields
         lost = [(first, last) for first, last in decode_plain(bytes(payload))]
-        return Settled(records, lost)
+        return Settled(records, lost, [(first, last) for first, last in optional[0]] if optional else ())
 
 
 _EVENTS = {
@@ -251,7 +254,7 @@ class SettleReceivedRpc(SettleLeasesRpc):
             settled = done.value._replace(lost=subtract(done.value.lost, normalize(gone)))
             promise.resolve(leases.without_trimmed(partition.state, subscription, settled))
 
-        message = Submit(self.command)
+        message = self.message(Promise())
         message.promise.then(on_result)
         post(replicas, group, message, message.promise)
 

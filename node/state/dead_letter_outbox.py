@@ -47,6 +47,7 @@ from plait.wire.headers.dead_letters import (
     unseen_deaths,
 )
 from plait.wire.headers.delivery import ONCE, read_delivery
+from plait.wire.headers.jobs import with_origin
 from replication.machine.interface import Range
 from replication.runtime.empty_deque import EMPTY_DEQUE
 
@@ -459,7 +460,10 @@ def with_death(
         origin.partition,
     )
     earlier_unseen = max(0, len(unseen) - 1)  # without `origin` itself
-    headers = list(died(kept_headers(record), event, earlier_unseen))
+    kept = kept_headers(record)
+    if not origin.subscription:
+        kept = with_origin(kept, origin.partition, record.offset)
+    headers = list(died(kept, event, earlier_unseen))
     if origin.subscription:
         headers.append((SUBSCRIPTION, origin.subscription.encode()))
     if entry.error:

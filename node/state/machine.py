@@ -7,7 +7,7 @@ such as waiting clients and uncommitted proposals, lives in node/partition/.
 A method that returns `Steps` is a generator, which yields between chunks of work.
 
 Rule: storage may free only what `live_entries` leaves out. A queue's start offset never passes an unsettled
-record, and a topic's never passes a pending dead letter.
+record, and a topic's never passes a pending dead letter. Ended jobs and their results lie below it, and are live.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.records.entries import (
     HAS_ATTRIBUTES,
+    HAS_OUTCOMES,
     HAS_PRODUCERS,
     HAS_STAMP,
     KEEPS_PRODUCERS,
@@ -44,6 +45,7 @@ from node.records.entries import (
     read_producers,
     read_stamp,
 )
+from node.records.job_options import ORDINARY_JOB, decode_job_options
 from node.records.redis.stream_ids import Stamp
 from node.state.commands.redis.runs import RunResult, apply_run
 from node.state.commands.table import apply_command
@@ -52,6 +54,8 @@ from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
 from node.state.dedup import NO_HOLD, DedupTable, ResizeHold
 from node.state.forward_dedup import ForwardDedupTable
 from node.state.import_progress import ImportProgress
+from node.state.jobs.endings import collect_endings
+from node.state.jobs.tracker import JobTracker
 from node.state.mirror import NOT_MIRRORED, MirrorState
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
@@ -64,8 +68,9 @@ from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
 from node.structures.incremental_free import Garbage
 from node.structures.paged_ranges import paged
+from node.structures.ranges import RangeSet
 from plait.wire.backup.tiers import NO_TIER, Tier
-from plait.wire.batch import read_header
+from plait.wire.batch import BatchHeader, read_header
 from replication.machine.interface import Entry, NewerVersion, Range, Steps, gather_steps, run_steps
 from replication.machine.snapshot_encoding import encode_in_steps
 
@@ -105,6 +110,7 @@ class PartitionState:
         self.imported = ImportProgress()  # the restore of a backup into this partition
         self.tier = NO_TIER  # the old offset ranges ("spans") that are only in the archive
         self.mirror = NOT_MIRRORED  # the copying of this partition from or to another broker
+        self.jobs: JobTracker | None = None  # created by a queue's first job
         self.shared: dict[str, SharedSubscription] = {}
         """The delivery state of each shared subscription, by name. A queue has only QUEUE_SUBSCRIPTION."""
         self.topic_subscriptions: dict[str, TopicSubscription] = {}
@@ -163,11 +169,13 @@ class PartitionState:
     def first_needed(self, offset: int) -> int | None:
         """Return the lowest offset, from `offset` on, of a record that a reader may still get from the log."""
         if self.is_queue:
-            offset = self.shared[QUEUE_SUBSCRIPTION].window.first_unsettled(max(offset, self.start_offset))
+            needed = self.shared[QUEUE_SUBSCRIPTION].window.first_unsettled(max(offset, self.start_offset))
         else:
-            offset = self.compaction.next_kept(max(offset, self.start_offset, self.tier.end))
-        is_stored = self.start_offset <= offset < self.next_offset
-        return offset if is_stored else None
+            needed = self.compaction.next_kept(max(offset, self.start_offset, self.tier.end))
+        if self.jobs is not None and (kept := next(self.jobs.kept.ranges_from(offset), None)):
+            return min(needed, max(offset, kept[0]))
+        is_stored = self.start_offset <= needed < self.next_offset
+        return needed if is_stored else None
 
     def archived_bytes(self) -> int:
         """Estimate the part of `backlog_bytes` that has left the nodes."""
@@ -178,6 +186,8 @@ class PartitionState:
 
     def retained_entries(self) -> Sequence[Range]:
         """Like `live_entries`, but also include the offsets that are only in the archive."""
+        if self.jobs is not None and self.jobs.kept:
+            return self._with_unsettled(self.jobs)
         if self.start_offset >= self.next_offset:  # empty, except for the batches of an unfinished import
             return self.imported.live_entries() if self.imported.end else []
         if self.is_queue:
@@ -189,6 +199,15 @@ class PartitionState:
             subscribed.pinned_ranges(self.compaction.end) for subscribed in self.topic_subscriptions.values()
         )
         return self.compaction.live(self.start_offset, self.next_offset - 1, held)
+
+    def _with_unsettled(self, jobs: JobTracker) -> Sequence[Range]:
+        shared = self.shared[QUEUE_SUBSCRIPTION]
+        if shared.backlog_records(self.next_offset) == jobs.unfinished.count:  # the queue has only jobs
+            return jobs.kept.frozen()
+        fewer, more = sorted((jobs.kept.frozen(), shared.live_ranges(self.next_offset)), key=len)
+        live = paged(more)
+        live.add(fewer)
+        return live
 
     def backlog_records(self) -> int:
         """Count a queue's unsettled records, except those being moved away, or a topic's retained records."""
@@ -208,7 +227,8 @@ class PartitionState:
     @property
     def attributed_records(self) -> int:
         """The number of unsettled records with delivery attributes."""
-        return sum(shared.window.attributed_records for shared in self.shared.values())
+        unique_keys = 0 if self.jobs is None else self.jobs.unique_keys
+        return unique_keys + sum(shared.window.attributed_records for shared in self.shared.values())
 
     def backlog_bytes(self) -> int:
         """Estimate the backlog's size from its record count and the mean record size."""
@@ -307,6 +327,10 @@ class PartitionState:
                 for name, shared in sorted(self.shared.items())
                 if shared.window.lost_several
             },
+            "cancelling": {
+                name: list(shared.cancelling) for name, shared in self.shared.items() if shared.cancelling
+            },
+            "jobs": None if self.jobs is None else self.jobs.snapshot(),
             "mirror": msgpack.encode(self.mirror) if self.mirror.epoch else None,
             "redrive": self.redrive.snapshot(),
             "resize_hold": list(self.resize_hold) if self.resize_hold != NO_HOLD else None,
@@ -386,6 +410,10 @@ class PartitionState:
             state.shared[name].history.since_ms = log_time_ms
             state.shared[name].window.lost_several = dict.fromkeys(lost_several.get(name, ()))
             state.shared[name].window.cancelled = dict.fromkeys(parts.get("cancelled", {}).get(name, ()))
+            state.shared[name].cancelling = RangeSet(parts.get("cancelling", {}).get(name, ())) or None
+        if "jobs" in parts:
+            state.jobs = yield from JobTracker.restored(parts["jobs"])
+            state.shared[QUEUE_SUBSCRIPTION].endings = []
         state.topic_subscriptions = restored_subscriptions(subscribed, state.shared)
         state.transactions = Transactions(is_queue, state.shared, state.dedup, state.compaction)
         yield from state.transactions.restore(parts.get("transactions", []))
@@ -412,6 +440,9 @@ class PartitionState:
         header = read_header(batch)
         if header.base_offset != entry.base_offset or entry.base_offset != self.next_offset:
             raise AssertionError(f"the batch does not start at the next offset, {self.next_offset}")
+        if envelope.flags & HAS_OUTCOMES:
+            self._apply_outcomes(header.count, len(batch), log_time_ms)
+            return header.base_offset, log_time_ms
         stamp = Stamp.decode(read_stamp(entry.payload)) if envelope.flags & HAS_STAMP else None
         if stamp is not None and stamp.program:
             self.stream_marks.last_id = self.stream.last_id  # an implicit ID depends on the time index
@@ -447,33 +478,77 @@ class PartitionState:
         if self.mirror.next_gaps is not None:  # a mirror announced this batch, and the offsets that it lacks
             self.compaction.add_gaps(self.mirror.next_gaps)
             self.mirror = replace(self.mirror, copied_end=self.next_offset, next_gaps=None)
-        if header.is_transactional:
-            self.transactions.store(header, _with_offsets(header.base_offset, read_attributes(entry.payload)))
-            self._trim_settled()
-        elif envelope.flags & HAS_ATTRIBUTES:
-            self._apply_attributes(log_time_ms, _with_offsets(header.base_offset, read_attributes(entry.payload)))
+        if header.is_transactional or envelope.flags & HAS_ATTRIBUTES:
+            attributes = _with_offsets(header.base_offset, read_attributes(entry.payload))
+            self._apply_attributes(log_time_ms, header, attributes, len(batch) // offset_count)
         if stamp is not None:
             self.stream.add(stamp, header.base_offset)
             if stamp.trims:  # they may have discarded records that a subscription has not settled
                 self.discards.collect(self.shared, replicated=True)
         return header.base_offset, log_time_ms
 
-    def _apply_attributes(self, log_time_ms: int, attributes: Iterable[RecordAttributes]) -> None:
-        """Deduplicate a new batch's records and pass their attributes to the subscriptions."""
+    def _apply_attributes(
+        self, log_time_ms: int, header: BatchHeader, attributes: list[RecordAttributes], record_bytes: int
+    ) -> None:
+        """Deduplicate a new batch's records, and pass their attributes to the subscriptions."""
         for attrs in attributes:
-            is_duplicate = False
-            if attrs.dedup:
-                is_duplicate = self.dedup.is_duplicate(
-                    attrs.dedup, attrs.first, log_time_ms, attrs.dedup_until_ms, attrs.message_id
-                )
-            if not self.is_queue:  # a topic's records have no attribute but their id
-                if is_duplicate:
-                    self.compaction.remove_duplicate(attrs.first)
-            elif is_duplicate:  # it stays in the log, but is never delivered
-                self.shared[QUEUE_SUBSCRIPTION].skip(attrs.first, attrs.last)
-            else:
-                self.shared[QUEUE_SUBSCRIPTION].add_records(log_time_ms, attrs)
+            if attrs.job:
+                self._job_tracker().add(attrs.first, attrs.last, record_bytes * (attrs.last - attrs.first + 1))
+        if header.is_transactional:
+            self.transactions.store(header, attributes)
+            for attrs in attributes:
+                if attrs.job:  # it may be a copy, but the leader has refused the other options
+                    self._job_tracker().apply_options(attrs.first, decode_job_options(attrs.job), log_time_ms)
+        else:
+            for attrs in attributes:
+                self._add_records(log_time_ms, attrs)
+        self._after_command(log_time_ms)
+
+    def _add_records(self, log_time_ms: int, attrs: RecordAttributes) -> None:
+        is_duplicate = False
+        if attrs.dedup:
+            is_duplicate = self.dedup.is_duplicate(
+                attrs.dedup, attrs.first, log_time_ms, attrs.dedup_until_ms, attrs.message_id
+            )
+        if not self.is_queue:  # a topic's records have no attribute but their id
+            if is_duplicate:
+                self.compaction.remove_duplicate(attrs.first)
+        elif is_duplicate:  # it stays in the log, but is never delivered
+            self.shared[QUEUE_SUBSCRIPTION].skip(attrs.first, attrs.last)
+        elif attrs.job and attrs.job != ORDINARY_JOB:
+            self._add_job(log_time_ms, attrs)
+        else:
+            self.shared[QUEUE_SUBSCRIPTION].add_records(log_time_ms, attrs)
+
+    def _add_job(self, log_time_ms: int, attrs: RecordAttributes) -> None:
+        """Add one job that has options of its own."""
+        jobs = self._job_tracker()
+        shared = self.shared[QUEUE_SUBSCRIPTION]
+        options = decode_job_options(attrs.job)
+        holder = jobs.holder_of(options.unique)
+        if holder is None:
+            jobs.apply_options(attrs.first, options, log_time_ms)
+            shared.add_records(log_time_ms, attrs)
+        else:
+            collect_endings(jobs, shared, log_time_ms)
+            shared.skip(attrs.first, attrs.last)
+            collect_endings(jobs, shared, log_time_ms, pointers={attrs.first: holder})
+
+    def _apply_outcomes(self, count: int, size_bytes: int, log_time_ms: int) -> None:
+        """Keep the records with jobs' results and errors, and hide them from consumers."""
+        first = self.next_offset
+        self._job_tracker().add_outcomes(first, count, size_bytes, log_time_ms)
+        # They count with the mean size, so that they do not change the estimate of the backlog's size.
+        self.time_index.add(first, count, count * self.mean_record_bytes(), log_time_ms, max_timestamp_ms=-1)
+        self.next_offset += count
+        self.shared[QUEUE_SUBSCRIPTION].window.extend_over(first, self.next_offset - 1)
         self._trim_settled()
+
+    def _job_tracker(self) -> JobTracker:
+        if self.jobs is None:
+            self.jobs = JobTracker()
+            self.shared[QUEUE_SUBSCRIPTION].endings = []
+        return self.jobs
 
     def _count_trimmed_records(self) -> None:
         """Make each subscription's count of discards by retention include all its `trimmed_records`.
@@ -496,6 +571,8 @@ class PartitionState:
     def _after_command(self, log_time_ms: int) -> None:
         """Move a command's new dead letters to their outboxes, and advance a queue's start offset."""
         for name, shared in self.shared.items():
+            if shared.endings:
+                collect_endings(self.jobs, shared, log_time_ms)
             if shared.new_dead_letters:
                 self.collect_dead_letters(name, log_time_ms)
         self._trim_settled()

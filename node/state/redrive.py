@@ -77,12 +77,16 @@ class RedriveSpec(NamedTuple):
     """Whether messages other than dead letters keep their delay, TTL and partition."""
     target_has_delay: bool = False
     """Whether the target had a default delay when the redrive began. Messages that keep their schedule skip it."""
+    offset: int = -1
+    """If not negative, only the message at this offset is moved."""
 
     def to_list(self) -> list[Any]:
         """Return the fields for a command or snapshot, without unused optional ones."""
-        if self.keeps_schedule:
+        if self.offset >= 0:
             return list(self)
-        if self.id_header:
+        if self.keeps_schedule:
+            last_field = "target_has_delay"
+        elif self.id_header:
             last_field = "target_group"
         elif self.subscription:
             last_field = "subscription"
@@ -160,6 +164,9 @@ class Redrive(Struct):
         """Return the redrive that follows this one, and scans the offsets from `start` to below `before`."""
         # A shared limit is not capped by this partition's backlog, because the next partition gets the rest.
         limit = spec.limit if spec.shared_limit else min(spec.limit, backlog)
+        if spec.offset >= 0:
+            start = spec.offset
+            before = min(before, spec.offset + 1)
         following = Redrive(
             self.number + 1, spec._replace(limit=limit), scan_offset=start, end_offset=before, remaining=limit
         )

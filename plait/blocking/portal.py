@@ -8,13 +8,14 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, TypeVar, overload
 from weakref import WeakSet
 
 import anyio
 
 from plait.client.network.connection import closed_error
-from plait.client.runtime.event_loop import declare_asyncio
+from plait.client.runtime.event_loop import EventLoop, declare_asyncio, new_event
 
 INBOX_LINGER_S = 0.001
 """How long records and acks are collected before the event loop takes them, to save costly thread switches."""
@@ -60,6 +61,21 @@ class Portal:
             raise
         return call.result()
 
+    async def acall(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+        """Like `call`, for a task of another event loop. Cancelling the task cancels the function."""
+        finished = new_event()
+        call = Call(function, args, self._calls)
+        call.on_finish = partial(EventLoop().call_soon, finished.set)
+        try:
+            self._start(call)
+            await finished.wait()
+        except BaseException:
+            with suppress(RuntimeError):  # already stopped
+                self._loop.call_soon_threadsafe(call.cancel)
+            raise
+        result: T = call.result()
+        return result
+
     def submit(self, function: Callable[..., Any], *args: Any) -> None:
         """Start a function on the loop and discard its outcome."""
         self._start(Call(function, args, self._calls))
@@ -103,6 +119,7 @@ class Call:
         self.finished = threading.Lock()
         """Released when the call has finished. A bare lock wakes a thread at less cost than a future."""
         self.finished.acquire()
+        self.on_finish: Callable[[], None] | None = None
         self._function = function
         self._args = args
         self._pending = pending
@@ -124,6 +141,8 @@ class Call:
         with suppress(KeyError):
             del self._pending[self]
             self.finished.release()
+            if self.on_finish is not None:
+                self.on_finish()
 
     def result(self) -> Any:
         """Return the function's result or raise its exception. Raises Closed if the loop stopped first."""

@@ -5,7 +5,7 @@ Publishing adds records to an accumulator, which batches them per partition and 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -25,6 +25,7 @@ from plait.client.publishing.accumulator import (
     AccumulatorOptions,
     Compression,
     OpenBatch,
+    record_size,
 )
 from plait.client.publishing.bulk import Encoded, Publishable, check_many, encode_all, encode_one
 from plait.client.publishing.pool import AccumulatorPool
@@ -180,6 +181,24 @@ class Destination:
             await self._check_size(largest_bytes)
         else:
             records = map(encode_one, messages)
+        return await self._publish_all(records)
+
+    async def _publish_each(self, records: Sequence[Encoded]) -> list[Receipt]:
+        """Like `publish_many`, and return each record's position."""
+        await self._check_size(max((record_size(*record[:3]) for record in records), default=0))
+        places: list[tuple[OpenBatch, int]] = []
+        await self._publish_all(records, places)
+        receipts = []
+        for batch, insertion_index in places:
+            stored = await batch.future.wait()
+            offset = stored.base_offset + batch.encoded_index(insertion_index)
+            receipts.append(Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate))
+        return receipts
+
+    async def _publish_all(
+        self, records: Iterable[Encoded], places: list[tuple[OpenBatch, int]] | None = None
+    ) -> int:
+        """Store records and return their count. `places` gets each one's batch and insertion index."""
         accumulator = self._accumulators.get(self.name, self.partitions, self.group_by_priority)
         # For each batch, the insertion indexes of this call's records. Other calls may share the batch.
         batches: dict[OpenBatch, list[int]] = {}
@@ -191,6 +210,8 @@ class Destination:
                 # None lets the accumulator choose the partition.
                 batch, insertion_index = accumulator.add(value, key, headers, timestamp_ms, None)
                 count += 1
+                if places is not None:
+                    places.append((batch, insertion_index))
                 if batch in batches:
                     batches[batch].append(insertion_index)
                 else:

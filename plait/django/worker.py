@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
+import json
 from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from dataclasses import replace
@@ -19,15 +18,18 @@ from django.utils.module_loading import autodiscover_modules
 
 from plait.client.client import Client
 from plait.client.messages.types import Received
-from plait.django.backend import HANDLER_OPTIONS, PlaitBackend
+from plait.client.queues.jobs import parse_id
+from plait.django import results
+from plait.django.backend import HANDLER_OPTIONS, PlaitBackend, report_of
 from plait.django.framework import InvalidTask, base, normalize_json, signals, task_backends
 from plait.django.messages import TaskCall, find_task
-from plait.wire.errors import SettingInvalid
+from plait.tasks.link import serving_link
+from plait.wire.errors import PlaitError, SettingInvalid
 from plait.worker.app import Worker
-from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject
+from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject, as_current
 from plait.worker.django_connections import with_own_connections
-from plait.worker.executors import awaited
-from plait.worker.handler import checked
+from plait.worker.handler import awaited, checked
+from plait.worker.job_records import worker_name
 from plait.worker.service import STOP_POLL_S
 
 
@@ -60,7 +62,7 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
         app.queue(name, **found.arguments(*HANDLER_OPTIONS) | options)(_handler(found, name))
     registrations = app._registry.registrations
     for source, registration in registrations.items():
-        registrations[source] = replace(registration, task_name=_task_name)
+        registrations[source] = replace(registration, task_name=_task_name, runs_jobs=True)
     return app
 
 
@@ -73,30 +75,43 @@ def _task_name(message: Received) -> str | None:
 
 
 def _handler(backend: PlaitBackend, queue: str) -> Any:
-    def django_task(call: TaskCall, attempt: Attempt) -> None:
+    def django_task(call: TaskCall, attempt: Attempt) -> bytes:
         task = find_task(call.task)
         if task is None:
             raise NotUnderstood(f"{call.task!r} is not a task in a module that this worker has imported.")
         try:
-            task = task.using(
-                priority=call.priority, queue_name=queue, run_after=call.run_after, backend=backend.alias
-            )
+            task = backend.task_of(call, task, queue)
         except InvalidTask as error:
             raise Reject(str(error)) from error
+        if job_id := attempt.job_id:
+            call = replace(call, id=results.result_id(parse_id(job_id), backend.queues))
         result = call.result(task)
-        # Django counts attempts by these ids, and the broker does not keep the earlier ones.
-        result.worker_ids.extend([""] * (attempt.number - 1) + [f"{socket.gethostname()}:{os.getpid()}"])
-        _run(type(backend), result, attempt)
+        if job_id and attempt.number > 1:
+            _add_earlier_attempts(result, job_id)
+        # Django counts attempts by these ids.
+        earlier_ids = [*result.worker_ids, *[""] * attempt.number][: attempt.number - 1]
+        result.worker_ids[:] = [*earlier_ids, worker_name()]
+        return _run(type(backend), result, attempt)
 
     return django_task
 
 
-def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Attempt) -> None:
-    """Make one attempt. A failing signal receiver is logged, so that it cannot repeat a task that succeeded."""
+def _add_earlier_attempts(result: base.TaskResult[Any], job_id: str) -> None:
+    link = serving_link.get()
+    assert link is not None, "a worker runs this"
+    with suppress(PlaitError):  # no reason to fail this attempt
+        results.fill_in(result, link.call(partial(report_of, parse_id(job_id))))
+
+
+def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Attempt) -> bytes:
+    """Make one attempt, and return its result as JSON.
+
+    A failing signal receiver is logged, so that it cannot repeat a task that succeeded.
+    """
     update = partial(object.__setattr__, result)  # it is frozen
     update("status", base.TaskResultStatus.RUNNING)
-    update("started_at", timezone.now())
-    update("last_attempted_at", result.started_at)
+    update("last_attempted_at", timezone.now())
+    update("started_at", result.started_at or result.last_attempted_at)
     signals.task_started.send_robust(sender, task_result=result)
 
     def finish(status: Any) -> None:
@@ -106,12 +121,13 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Atte
 
     context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
-        value = result.task.func(*context, *result.args, **result.kwargs)
-        if isawaitable(value):  # also from an async function behind a sync decorator
-            # Task.call would run it in a thread that is joined at exit, and so outlast the drain timeout.
-            value = asyncio.run(_await_until_stopped(value, attempt))
+        with as_current(attempt):
+            value = result.task.func(*context, *result.args, **result.kwargs)
+            if isawaitable(value):  # also from an async function behind a sync decorator
+                # Task.call would run it in a thread that is joined at exit, and so outlast the drain timeout.
+                value = asyncio.run(_await_until_stopped(value, attempt))
         attempt._check_not_stopped()
-        checked(value)
+        encoded = _set_return_value(result, checked(value))
     except Postpone:
         finish(base.TaskResultStatus.READY)
         raise
@@ -120,9 +136,19 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Atte
         result.errors.append(base.TaskError(exception_class_path=path, traceback="".join(format_exception(error))))
         finish(base.TaskResultStatus.FAILED)  # receivers read sys.exc_info()
         raise
-    with suppress(TypeError, ValueError):  # only receivers see the value, which is no reason to run the task again
-        update("_return_value", normalize_json(value))
     finish(base.TaskResultStatus.SUCCESSFUL)
+    return encoded
+
+
+def _set_return_value(result: base.TaskResult[Any], value: Any) -> bytes:
+    """Return the value as JSON. Raises Reject if it has no such form, because a retry would repeat the work."""
+    try:
+        normalized = normalize_json(value)
+        encoded = json.dumps(normalized, allow_nan=False, ensure_ascii=False).encode()
+    except (TypeError, ValueError) as error:
+        raise Reject(f"cannot store the result: {error}") from error
+    object.__setattr__(result, "_return_value", normalized)
+    return encoded
 
 
 async def _await_until_stopped(awaitable: Awaitable[Any], attempt: Attempt) -> Any:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from plait.wire import Buffer
 from plait.wire.headers.delivery import DEDUP, GROUP
+from plait.wire.headers.jobs import UNIQUE
 
 SEED = 0x9747B28C
 """The MurmurHash2 seed of Kafka's default partitioner."""
@@ -29,16 +30,19 @@ def murmur2(data: Buffer) -> int:
 
 
 def partitioning_key(key: bytes | None, headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
-    """Return what chooses a message's partition: its message group, else its key, else its deduplication id.
+    """Return what chooses a message's partition: the first of its group, unique key, key and deduplication id.
 
     None means that any partition will do. The leader enforces the choice (node/partition/placement.py).
     """
+    unique = None
     for name, content in headers:
         if name == GROUP:
             return bytes(content or b"")
-        if name == DEDUP and key is None:
+        if name == UNIQUE:
+            unique = bytes(content or b"")
+        elif name == DEDUP and key is None:
             key = bytes(content or b"")
-    return key
+    return key if unique is None else unique
 
 
 def partition_for_key(key: Buffer, partitions: int) -> int:

@@ -4,27 +4,33 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from datetime import tzinfo
-from typing import Any, Literal, TypeVar, Unpack
+from typing import Any, Literal, ParamSpec, TypeVar, Unpack, overload
 
 import anyio
 
 from plait.client.client import Client, connect
+from plait.client.queues.queue import Queue
 from plait.client.runtime.durations import Duration
 from plait.client.settings import plain_settings
 from plait.client.topics.reader import Position
+from plait.tasks.enqueue import Target
+from plait.tasks.link import Link, serving_link
+from plait.tasks.task import AsyncTask, Task
 from plait.wire.errors import InUse, SettingInvalid, Unavailable
 from plait.wire.filters import Filter
 from plait.worker import hooks
 from plait.worker.attempt import Attempt
 from plait.worker.cron import TIMER_POLICY, Timer
+from plait.worker.handler import wraps_async
 from plait.worker.health import Health, serving_http
 from plait.worker.hooks import Hook
 from plait.worker.logs import log_to_stderr, logger
 from plait.worker.options import (
+    ATTEMPTS_MAX,
     HandlerOptions,
     JobOptions,
     Policy,
@@ -40,7 +46,10 @@ from plait.worker.schedule import Schedule
 from plait.worker.service import Service, ServiceSettings, plan_handlers
 from plait.worker.signals import ExitWatchdog
 from plait.worker.sources import QueueSource, Source, SubscriptionSource, default_dead_letter_name
+from plait.worker.tasks import DEFAULT_QUEUE, TaskDecorator, shared_options, task_name, unknown_task
 
+P = ParamSpec("P")
+R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
 M = TypeVar("M", bound=Callable[[Attempt], Iterator[Any] | AsyncIterator[Any]])
 
@@ -65,6 +74,78 @@ class Worker:
         self._registry = Registry()
         self._service: Service | None = None
         self._stopping = False
+        self._link = Link()
+        self._task_queues: dict[str, dict[str, Any]] = {}
+        """By queue, the options that its tasks share."""
+
+    @overload
+    def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+
+    @overload
+    def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+    @overload
+    def task(
+        self, *, queue: str = DEFAULT_QUEUE, name: str | None = None, **options: Unpack[QueueOptions]
+    ) -> TaskDecorator: ...
+
+    def task(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        queue: str = DEFAULT_QUEUE,
+        name: str | None = None,
+        **options: Unpack[QueueOptions],
+    ) -> Any:
+        """Turn the decorated function into a `Task`, which programs enqueue and this worker runs.
+
+        Its jobs go to `queue`, which other tasks may share, under `name`, which defaults to the function's. The
+        options are those of `Worker.queue`. `max_attempts`, the backoff, `timeout_s` and `pool` apply to this
+        task, and the others to all tasks of the queue. Raises SettingInvalid.
+        """
+        _check_names(queue)
+        policy_of(options, QueueOptions)
+
+        def register(function: Callable[..., Any], depth: int = 1) -> Task[Any, Any]:
+            return self._add_task(function, queue, name, options, sys._getframe(depth).f_locals)
+
+        return register if function is None else register(function, depth=2)
+
+    def _add_task(
+        self,
+        function: Callable[..., Any],
+        queue: str,
+        name: str | None,
+        options: Mapping[str, Any],
+        scope: Mapping[str, Any],
+    ) -> Task[Any, Any]:
+        name = task_name(function, name)
+        shared = shared_options(queue, self._task_queues.get(queue, {}), options)
+        source = QueueSource(queue, _dead_letter_name(shared, queue), queue_settings(shared))
+        # A worker that lacks a task does not know how many attempts it has.
+        shared_policy = replace(policy_of(shared, QueueOptions), max_attempts=ATTEMPTS_MAX)
+        others = Registration(source, shared_policy, unknown_task, {}, runs_jobs=True)
+        registrations = self._registry.registrations
+        if queue not in self._task_queues:
+            self._registry.add(others)
+
+        async def open_queue(client: Client) -> Queue:
+            latest = registrations[others.key].source
+            assert isinstance(latest, QueueSource), "a task's source is a queue"
+            return await latest.open(client)
+
+        kind = AsyncTask if wraps_async(function) else Task
+        task: Task[Any, Any] = kind(function, name, Target(queue, open_queue), self._link, scope)
+        policy = policy_of(options, QueueOptions)
+        self._registry.add(Registration(source, policy, function, scope, task=task, runs_jobs=True))
+        self._task_queues[queue] = shared
+        registrations[others.key] = others
+        for key, each in registrations.items():  # a later task may add to the queue's settings
+            if each.task is not None and each.task.queue == queue:
+                own_policy = replace(each.policy, decode_grace_s=others.policy.decode_grace_s)
+                registrations[key] = replace(each, source=source, policy=own_policy)
+        return task
 
     def queue(self, name: str, **settings: Unpack[QueueOptions]) -> Callable[[F], F]:
         """Register the decorated function as the handler of a queue, which is created if needed.
@@ -261,9 +342,14 @@ class Worker:
         if self._service is not None:
             raise InUse("This worker is already running. Raise `concurrency`, or start another process.")
         self._service = Service(client, self._registry, settings, lambda: self._stopping)
+        self._link.arguments = client._connect_arguments  # tasks are enqueued where this worker consumes
+        token = serving_link.set(self._link)
         try:
             await self._service.run()
         finally:
+            serving_link.reset(token)
+            self._link.arguments = {}
+            self._link.close()
             self._service = None
             self._stopping = False
 

@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import threading
-from typing import Literal
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Literal
 
 from plait.client.messages.types import Received
+from plait.client.messages.values import encode_json
 from plait.client.runtime.durations import Duration, seconds
+from plait.wire.batch import Record
+from plait.wire.headers.jobs import NONCE, TASK, JobId, check_value, first_offset
 from plait.worker.options import check_seconds
 
-StopReason = Literal["time limit", "lease lost", "shutdown"]
+StopReason = Literal["time limit", "cancelled", "lease lost", "shutdown"]
+PROGRESS_BYTES_MAX = 1_024
 
 
 class Attempt:
     """One call of a handler. Middleware gets it, and so does a parameter annotated `plait.Attempt`."""
 
-    __slots__ = ("_is_overdue", "_stopped", "handler", "message", "number", "source", "stop_reason")
+    __slots__ = ("_on_progress", "_overdue", "_stopped", "handler", "message", "number", "source", "stop_reason")
 
     def __init__(self, handler: str, source: str, message: Received, number: int) -> None:
         self.handler = handler
@@ -28,17 +35,49 @@ class Attempt:
         """The number of the attempt, from 1."""
         self.stop_reason: StopReason | None = None
         """Why the attempt was stopped, if it was. Its result is then ignored."""
-        self._is_overdue = False
+        self._overdue: StopReason | None = None
+        self._on_progress: Callable[[str], None] | None = None
         self._stopped = threading.Event()
 
     @property
+    def task(self) -> str:
+        """The task that the message names, or "" if it is not a job."""
+        return task_of(self.message)
+
+    @property
+    def job_id(self) -> str:
+        """The id of the job, or "" if the message is not one."""
+        kind, _, queue = self.source.partition(" ")
+        if kind != "queue" or not self.task:
+            return ""
+        message = self.message
+        headers = message.headers
+        check = check_value(message.value, headers.get(NONCE), message.timestamp_ms)
+        return str(
+            JobId(queue, message.partition, first_offset(headers, message.partition, message.offset), check)
+        )
+
+    def report_progress(self, progress: Any) -> None:
+        """Show a job's progress, such as 0.4 or {"done": 4}, to those who have its id. It does not block.
+
+        Raises TypeError or ValueError for a value that is not JSON of at most 1 KiB.
+        """
+        report = encode_json(progress)
+        if len(report) > PROGRESS_BYTES_MAX:
+            raise ValueError(
+                f"progress must have at most {PROGRESS_BYTES_MAX:,} bytes as JSON, not {len(report):,}"
+            )
+        if self._on_progress is not None:
+            self._on_progress(report.decode())
+
+    @property
     def should_stop(self) -> bool:
-        """Whether the time limit has passed, the lease is lost, or the drain timeout has ended.
+        """Whether the time limit has passed, the job is cancelled, the lease is lost, or the drain has ended.
 
         A handler that has seen True counts as stopped, whatever it returns.
         """
-        if self._is_overdue:
-            self._stop("time limit")
+        if self._overdue is not None:
+            self._stop(self._overdue)
         return self.stop_reason is not None
 
     def raise_if_stopped(self) -> None:
@@ -50,9 +89,9 @@ class Attempt:
         """Block for `timeout_s` seconds, or until the handler should stop. Return whether it should."""
         return self._stopped.wait(seconds(timeout_s)) and self.should_stop
 
-    def _mark_overdue(self) -> None:
+    def _mark_overdue(self, reason: StopReason) -> None:
         """A handler that finishes without noticing has still done its job."""
-        self._is_overdue = True
+        self._overdue = "cancelled" if self._overdue == "cancelled" else reason
         self._stopped.set()
 
     def _stop(self, reason: StopReason) -> None:
@@ -62,6 +101,33 @@ class Attempt:
     def _check_not_stopped(self) -> None:
         if self.stop_reason is not None:
             raise Stopped(self.stop_reason)
+
+
+_running: ContextVar[Attempt | None] = ContextVar("_running", default=None)
+
+
+@contextmanager
+def as_current(attempt: Attempt) -> Iterator[None]:
+    token = _running.set(attempt)
+    try:
+        yield
+    finally:
+        _running.reset(token)
+
+
+def current_attempt() -> Attempt:
+    """Return the attempt of the task that calls this.
+
+    If the task was called directly, as in a test, that is a first attempt that nothing stops or reports on.
+    """
+    return _running.get() or Attempt("", "", Received(Record(0, 0, None, b""), 0), 1)
+
+
+def task_of(message: Received) -> str:
+    for name, value in message._record.headers:
+        if name == TASK:
+            return (value or b"").decode(errors="replace")
+    return ""
 
 
 class Reject(Exception):
@@ -97,6 +163,8 @@ class ProcessFailed(Exception):
 
 class NotPicklable(Exception):
     """Stands in for an exception from a process of the pool that cannot be pickled. Has its type and text."""
+
+    type_path = ""
 
 
 class NotUnderstood(Reject):

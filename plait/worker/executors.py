@@ -18,10 +18,11 @@ from plait.client.client import Client
 from plait.worker.attempt import Attempt
 from plait.worker.calls import Call
 from plait.worker.django_connections import uses_django, with_own_connections
-from plait.worker.handler import Handler, checked
+from plait.worker.handler import awaited, checked
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.messages import HandlerMessage
 from plait.worker.middleware import Middleware
+from plait.worker.registry import AnyHandler
 from plait.worker.threads import Threads
 
 
@@ -54,7 +55,7 @@ Executor = Callable[[Job], Awaitable[Any]]
 """Returns the handler's result, or raises its exception."""
 
 
-async def run_here(handler: Handler, middleware: Middleware, threads: Threads, job: Job) -> Any:
+async def run_here(handler: AnyHandler, middleware: Middleware, threads: Threads, job: Job) -> Any:
     """Run an async handler on the event loop, and a sync one in a thread."""
     call = handler.bind(job)
     job.begin()
@@ -74,12 +75,6 @@ async def run_here(handler: Handler, middleware: Middleware, threads: Threads, j
         return checked(await awaited(awaitable))
 
     return await _with_connections(partial(middleware.around_coroutine, job.attempt, run))
-
-
-async def awaited(result: Any) -> Any:
-    while inspect.isawaitable(result):
-        result = await result
-    return result
 
 
 def _with_connections(call: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:

@@ -56,6 +56,14 @@ def _describe(error: BaseException) -> str:
     return text.replace(NotUnderstood.__name__, Reject.__name__, 1) if isinstance(error, NotUnderstood) else text
 
 
+def type_path(error: BaseException) -> str:
+    """Return text such as "builtins.ValueError", by which the exception's class can be imported."""
+    if isinstance(error, NotPicklable):
+        return error.type_path
+    kind = Reject if isinstance(error, NotUnderstood) else type(error)
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
 def application_traceback(error: BaseException) -> TracebackType | None:
     """Return the traceback without the worker's own frames at its start."""
     entry = error.__traceback__

@@ -6,13 +6,14 @@ import inspect
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from functools import partial
-from types import AsyncGeneratorType, GeneratorType, SimpleNamespace
-from typing import Any, Protocol, get_args, get_type_hints
+from types import AsyncGeneratorType, GeneratorType
+from typing import Any, Protocol, get_args
 
 from plait import blocking
 from plait.client.client import Client
 from plait.client.messages.types import Received
 from plait.client.messages.values import check_decodable, syntax_error
+from plait.tasks.signature import resolve_annotation
 from plait.wire.errors import SettingInvalid
 from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject
 
@@ -167,21 +168,15 @@ class Handler:
             )
 
     def _resolve(self, parameter: inspect.Parameter, scope: Mapping[str, Any]) -> Any:
-        """Evaluate one annotation. The others may use names that are imported only for type checking."""
         if parameter.annotation is parameter.empty:
             return bytes
-        function = inspect.unwrap(self._function.func if isinstance(self._function, partial) else self._function)
-        annotated = SimpleNamespace(__annotations__={"value": parameter.annotation})
         try:
-            hints = get_type_hints(
-                annotated, getattr(function, "__globals__", {}), dict(scope), include_extras=True
-            )
+            return resolve_annotation(self._function, parameter.annotation, scope)
         except (NameError, AttributeError) as error:
             raise SettingInvalid(
                 f"Cannot resolve the annotation of {parameter.name!r} in handler {self.name}: {error}. Import the "
                 "type at run time, outside `if TYPE_CHECKING`."
             ) from None
-        return hints["value"]
 
 
 def checked(result: Any) -> Any:
@@ -190,6 +185,12 @@ def checked(result: Any) -> Any:
         raise result
     if isinstance(result, GeneratorType | AsyncGeneratorType):
         raise TypeError("The handler returned a generator, which has not run. Remove `yield`.")
+    return result
+
+
+async def awaited(result: Any) -> Any:
+    while inspect.isawaitable(result):
+        result = await result
     return result
 
 

@@ -15,9 +15,8 @@ from plait.client.client import Client
 from plait.client.messages.types import Received
 from plait.wire.errors import SettingInvalid
 from plait.worker.django_connections import renewed_connections, uses_django, with_own_connections
-from plait.worker.executors import awaited
 from plait.worker.failures import is_interruption
-from plait.worker.handler import accepts, name_of, wraps_async
+from plait.worker.handler import accepts, awaited, name_of, wraps_async
 from plait.worker.logs import logger
 from plait.worker.threads import Threads
 

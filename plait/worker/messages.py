@@ -52,6 +52,21 @@ class HandlerMessage(Leased):
     def is_unsettled(self) -> bool:
         return not self._settled
 
+    @property
+    def is_cancelled(self) -> bool:
+        return bool(self.lease.cancelled) and self.lease.is_cancelled(self.offset)
+
+    def send_progress(self, report: str) -> None:
+        self.lease.tracker.report_progress(self.lease, self.offset, report)
+
+    async def settle(self, action: str, outcome: bytes, delay_s: float = 0, error: str = "") -> None:
+        """Ack, return or reject the message on the worker's behalf. A job's `outcome` is stored with that."""
+        if outcome and self._settled is False:
+            self.lease.tracker.check_usable()
+            delay_ms = round(delay_s * 1000)
+            self._settled = self.lease.tracker.settle(self.lease, self.offset, action, delay_ms, error, outcome)
+        await self._settle(action, delay_s, error=error)
+
     def read_only(self) -> Received:
         return Received(self._record, self.partition, self.lease.tracker.namespace)
 

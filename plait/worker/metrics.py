@@ -7,7 +7,7 @@ from functools import cache
 from importlib.util import find_spec
 from typing import Literal, get_args
 
-Outcome = Literal["done", "retried", "dead", "postponed", "interrupted"]
+Outcome = Literal["done", "retried", "dead", "postponed", "cancelled", "interrupted"]
 BUCKETS_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 900, 3_600)
 
 

@@ -66,6 +66,8 @@ class QueueOptions(HandlerOptions, total=False):
     exclusive: str | None
     max_priority: int
     max_age_ms: _Milliseconds | None
+    keep_jobs_ms: _Milliseconds
+    keep_jobs_bytes: int
     fair_by: str | None
     strict_priorities: bool
     leader_rack: str | None

@@ -20,7 +20,8 @@ from plait.client.messages.types import Leased
 from plait.client.queues.replies import error_reply
 from plait.wire.errors import BadRequest, PlaitError, RecordTooLarge
 from plait.wire.headers.dead_letters import shorten_error
-from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject
+from plait.worker import job_records
+from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject, Stopped, task_of
 from plait.worker.decode_grace import DecodeGrace
 from plait.worker.failures import application_traceback, summary
 from plait.worker.hooks import HandlerFailure
@@ -28,10 +29,10 @@ from plait.worker.isolation import CRASHES_MIN
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage, Refusal, reply_of
 from plait.worker.metrics import Outcome
-from plait.worker.options import Policy
 from plait.worker.pacing import Pacing
+from plait.worker.registry import Registration
 from plait.worker.run import Run, Surroundings
-from plait.worker.sources import QueueSource, Source
+from plait.worker.sources import QueueSource
 
 LIMIT_AGE_MAX_S = 1.0
 _UNSEEN_FAILURES = (
@@ -42,7 +43,10 @@ _UNSEEN_FAILURES = (
 class Outcomes:
     """Of one handler. The async methods raise PlaitError if the message cannot be settled."""
 
-    def __init__(self, around: Surroundings, source: Source, policy: Policy, concurrency: int) -> None:
+    def __init__(self, around: Surroundings, registration: Registration, concurrency: int) -> None:
+        source = registration.source
+        policy = registration.policy
+        self._runs_jobs = registration.runs_jobs
         self.client = around.client
         self.source = source
         self.max_attempts = policy.max_attempts
@@ -84,8 +88,9 @@ class Outcomes:
     async def on_exhausted(self, run: Run) -> Outcome:
         text = f"No attempts left after {run.number}. {_UNSEEN_FAILURES}"
         logger.error("Dead-lettering %s: %s", self.describe(run.message), text)
-        await self._report(run, Reject(text), will_retry=False)
-        return await self._give_up(run.message, text)
+        error = Reject(text)
+        await self._report(run, error, will_retry=False)
+        return await self._give_up(run, error, text)
 
     async def on_return(self, run: Run, result: Any) -> Outcome:
         message = run.message
@@ -98,13 +103,39 @@ class Outcomes:
         return await self._on_success(run, result)
 
     async def _on_success(self, run: Run, result: Any) -> Outcome:
+        record = b""
+        if self._is_job(run):
+            try:
+                record = job_records.success(result, *self._record_fields(run))
+            except ValueError as error:
+                return await self.on_failure(run, Reject(f"cannot store the result: {error}"))
         if run.message.reply_to:
             try:
                 await self.client._replies.reply(run.message, reply_of(result))
             except (TypeError, ValueError, RecordTooLarge) as error:
                 return await self.on_failure(run, Reject(f"cannot send the result as a reply: {error}"))
-        await run.message.ack()
+        await run.message.settle("ack", record)
         return "done"
+
+    def _is_job(self, run: Run) -> bool:
+        return self._runs_jobs and bool(task_of(run.message))
+
+    def _record_fields(self, run: Run) -> tuple[int, int]:
+        """Return when the attempt began, in Unix milliseconds, and the most that its record may have."""
+        started_ms = self._environment.wall_ms() - round((time.monotonic() - run.began_s) * 1000)
+        return started_ms, run.message.lease.tracker.record_bytes_max()
+
+    def _failure_record(self, run: Run, error: BaseException) -> bytes:
+        return job_records.failure(error, *self._record_fields(run)) if self._is_job(run) else b""
+
+    async def on_cancelled(self, run: Run) -> Outcome:
+        """The broker discards a cancelled message that is given back."""
+        if outcome := await self._settled_otherwise(run, Stopped("cancelled")):
+            return outcome
+        logger.info("%s was cancelled on %s", run.name, self.describe(run.message))
+        await run.message.settle("return", outcome=b"")
+        await self.client._replies.reply(run.message, error_reply("the request was cancelled"))
+        return "cancelled"
 
     async def _on_refusal(self, run: Run, refusal: Refusal) -> Outcome:
         """Complete the handler's own nack or reject, which it may not have awaited."""
@@ -185,10 +216,10 @@ class Outcomes:
         if isinstance(error, Reject) or run.number >= self.max_attempts or delay_s >= self.time_left_s(message):
             logger.error("%s; dead-lettering it", failed, exc_info=exc_info)
             await self._report(run, error, will_retry=False)
-            return await self._give_up(message, summary(error))
+            return await self._give_up(run, error, summary(error))
         logger.warning("%s; retrying in %.3g s", failed, delay_s, exc_info=exc_info)
         await self._report(run, error, will_retry=True)
-        await message.nack(delay_s)
+        await message.settle("return", self._failure_record(run, error), delay_s)
         return "retried"
 
     async def _report(self, run: Run, error: BaseException, *, will_retry: bool) -> None:
@@ -196,10 +227,11 @@ class Outcomes:
         for hook in self._around.error_hooks:
             await hook.call_or_log(self.client, self._around.threads, failure)
 
-    async def _give_up(self, message: Leased, error: str) -> Outcome:
+    async def _give_up(self, run: Run, error: BaseException, text: str) -> Outcome:
+        record = self._failure_record(run, error)
         await self.source.declare(self.client)  # it may have lost its dead-letter queue
-        await message.reject(error=error)
-        await self.client._replies.reply(message, error_reply(error))
+        await run.message.settle("reject", record, error=shorten_error(text))
+        await self.client._replies.reply(run.message, error_reply(text))
         return "dead"
 
     def _retry_delay_s(self, run: Run) -> float:

@@ -28,7 +28,7 @@ from plait.worker import hooks, pool_child
 from plait.worker.attempt import NotStarted, ProcessFailed
 from plait.worker.executors import Job
 from plait.worker.logs import logger
-from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
+from plait.worker.pool_messages import Done, Failure, MessageCall, Progress, Setup, Work
 from plait.worker.pool_pipe import AsyncPipe
 from plait.worker.registry import POOL_PROCESS_NAME
 from plait.worker.threads import Threads
@@ -85,7 +85,7 @@ class Pool:
         self._setup = setup
         self._threads = threads
         self._free = anyio.Semaphore(size, fast_acquire=True)
-        self._turns = {source: anyio.Lock(fast_acquire=True) for source in setup.sources}
+        self._turns = {key: anyio.Lock(fast_acquire=True) for key in setup.keys}
         """Only one message of each handler waits for a process, so the handlers take turns."""
         self._waiting: set[anyio.CancelScope] = set()
         self._is_stopping = False
@@ -114,13 +114,13 @@ class Pool:
         if failure is not None:
             raise failure
 
-    async def run(self, job: Job) -> Any:
+    async def run(self, key: str, job: Job) -> Any:
         """The executor of the handlers in the pool."""
         with job.off_the_clock():
-            child = await self._acquire(job.attempt.source)
+            child = await self._acquire(key)
         try:
             job.begin()
-            done = await self._converse(child, job)
+            done = await self._converse(child, key, job)
         except BaseException:
             await self._kill(child)
             raise
@@ -142,14 +142,14 @@ class Pool:
         for waiting in self._waiting:
             waiting.cancel()
 
-    async def _acquire(self, source: str) -> _Child:
+    async def _acquire(self, key: str) -> _Child:
         """Raises NotStarted."""
         if self._is_stopping:
             raise NotStarted(0)
         with anyio.CancelScope() as waiting:
             self._waiting.add(waiting)
             try:
-                async with self._turns[source]:
+                async with self._turns[key]:
                     await self._free.acquire()
                 try:
                     return await self._take_child()
@@ -200,10 +200,11 @@ class Pool:
         self.start_failure = ""
         return child
 
-    async def _converse(self, child: _Child, job: Job) -> Done:
+    async def _converse(self, child: _Child, key: str, job: Job) -> Done:
         message = job.leased
         record = message._record
         sent: object = Work(
+            key,
             job.attempt.handler,
             job.attempt.source,
             (record.offset, record.timestamp_ms, record.key, record.value, record._headers),
@@ -213,7 +214,10 @@ class Pool:
             job.attempt.number,
         )
         while True:
-            answer: Done | MessageCall = await child.exchange(sent)
+            answer: Done | MessageCall | Progress = await child.exchange(sent)
+            while isinstance(answer, Progress):
+                message.send_progress(answer.report)
+                answer = await child.exchange()
             if isinstance(answer, Done):
                 return answer
             sent = None

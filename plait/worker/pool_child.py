@@ -21,17 +21,19 @@ from typing import Any, NoReturn, cast
 
 from plait import blocking
 from plait.client.messages.types import Received
+from plait.tasks.link import Link, serving_link
 from plait.wire.batch.records import Record
 from plait.worker.attempt import Attempt, Reject
 from plait.worker.django_connections import uses_django, with_own_connections
-from plait.worker.executors import awaited
 from plait.worker.failures import cause_of, free_variables
-from plait.worker.handler import Handler, checked
+from plait.worker.handler import awaited, checked
 from plait.worker.hooks import Hook
 from plait.worker.logs import log_to_stderr, logger
 from plait.worker.middleware import Middleware
-from plait.worker.pool_messages import Done, Failure, MessageCall, Setup, Work
+from plait.worker.pool_messages import Done, Failure, MessageCall, Progress, Setup, Work
 from plait.worker.pool_pipe import BlockingPipe
+from plait.worker.progress import ProgressThrottle
+from plait.worker.registry import AnyHandler
 from plait.worker.signals import handling_stop_signals
 
 _FORWARDED = ("ack", "nack", "reject", "extend", "ack_soon", "nack_soon", "reject_soon")
@@ -44,7 +46,8 @@ def main(connected: socket.socket, setup: Setup) -> None:
     with handling_stop_signals(lambda number: None), suppress(EOFError, ConnectionError):
         try:
             registry = setup.load()
-            handlers = {source: registry.handler_of(source) for source in setup.sources}
+            handlers = {key: registry.registrations[key].handler() for key in setup.keys}
+            serving_link.set(Link(setup.connect_arguments, is_usable=setup.connect_arguments is not None))
             log_to_stderr(setup.log_level)
             for hook in _sync(registry.hooks.startup):
                 _finish(hook.call_sync())
@@ -60,16 +63,14 @@ def main(connected: socket.socket, setup: Setup) -> None:
                 logger.exception("Hook %s failed", hook.name)
 
 
-def _serve(pipe: BlockingPipe, handlers: Mapping[str, Handler], middleware: Middleware, setup: Setup) -> None:
+def _serve(pipe: BlockingPipe, handlers: Mapping[str, AnyHandler], middleware: Middleware, setup: Setup) -> None:
     connect = partial(blocking.connect, **setup.connect_arguments or {})
     client = connect()  # it connects on first use
     pid = os.getpid()
     for work in iter(pipe.receive, None):
         if client._session.closed:  # by a handler
             client = connect()
-        done = contextvars.copy_context().run(
-            _attempt, work, handlers[work.source], middleware, _RemoteMessage(pipe), client
-        )
+        done = contextvars.copy_context().run(_attempt, work, handlers[work.key], middleware, pipe, client)
         if os.getpid() != pid:  # a process that the handler has forked must not answer too
             os._exit(0)
         for stream in (sys.stdout, sys.stderr):  # the next attempt may end in a kill
@@ -81,18 +82,31 @@ def _serve(pipe: BlockingPipe, handlers: Mapping[str, Handler], middleware: Midd
 
 
 def _attempt(
-    work: Work, handler: Handler, middleware: Middleware, remote: _RemoteMessage, client: blocking.Client
+    work: Work, handler: AnyHandler, middleware: Middleware, pipe: BlockingPipe, client: blocking.Client
 ) -> Done:
     message = Received(Record(*work.record), work.partition, work.namespace)
     attempt = Attempt(work.name, work.source, message, work.number)
+    progress = ProgressThrottle(lambda report: pipe.send(Progress(report)), _call_later)
+    attempt._on_progress = progress.offer
     try:
-        call = handler.bind(_Inputs(attempt, _PooledMessage(message, remote, work.deliveries), client))
+        call = handler.bind(
+            _Inputs(attempt, _PooledMessage(message, _RemoteMessage(pipe), work.deliveries), client)
+        )
         result = middleware.around_function(attempt, lambda: checked(_finish(call())))
-        return Done(_as_reply(result) if message.reply_to else None)
+        is_needed = message.reply_to or (attempt.task and isinstance(result, bytes))
+        return Done(_as_reply(result) if is_needed else None)
     except BaseException as error:  # a handler's failure must not end the process
         failure = Failure.of(cause_of(error))
         free_variables(error)
         return Done(failure=failure)
+    finally:
+        progress.close()
+
+
+def _call_later(delay_s: float, call: Callable[[], None]) -> None:
+    timer = threading.Timer(delay_s, call)
+    timer.daemon = True
+    timer.start()
 
 
 def _finish(result: Any) -> Any:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from plait.worker.attempt import NotPicklable, Postpone, Reject
-from plait.worker.failures import application_traceback, summary
+from plait.worker.failures import application_traceback, summary, type_path
 
 if TYPE_CHECKING:
     from plait.worker.registry import Registry
@@ -20,15 +20,16 @@ if TYPE_CHECKING:
 class Setup:
     load: Callable[[], Registry]
     """Imports the application, and returns its handlers."""
-    sources: tuple[str, ...]
-    """Those whose handlers run in the pool."""
+    keys: tuple[str, ...]
+    """Those of the handlers that run in the pool; see `Registration.key`."""
     connect_arguments: Mapping[str, Any] | None
-    """For the handlers that take a client."""
+    """For the handlers that take a client or enqueue a task. None if they cannot be pickled."""
     log_level: int
     max_memory_bytes: int | None
 
 
 class Work(NamedTuple):
+    key: str
     name: str
     source: str
     record: tuple[int, int, bytes | None, bytes | None, bytes]
@@ -48,6 +49,12 @@ class MessageCall:
     kwargs: Mapping[str, Any]
 
 
+class Progress(NamedTuple):
+    """A job's progress report, which the worker does not answer."""
+
+    report: str
+
+
 class RemoteTraceback(Exception):
     """Shows where a process of the pool has raised an exception."""
 
@@ -58,6 +65,7 @@ class Failure:
     summary: str
     traceback: str
     is_reject: bool
+    type_path: str
 
     @classmethod
     def of(cls, error: BaseException) -> Failure:
@@ -67,10 +75,12 @@ class Failure:
         with suppress(Exception):
             pickled = pickle.dumps(error)
         lines = traceback.format_exception(type(error), error, application_traceback(error))
-        return cls(pickled, summary(error), "".join(lines), isinstance(error, Reject))
+        return cls(pickled, summary(error), "".join(lines), isinstance(error, Reject), type_path(error))
 
     def exception(self) -> BaseException:
-        error: BaseException = Reject(self.summary) if self.is_reject else NotPicklable(self.summary)
+        stand_in = NotPicklable(self.summary)
+        stand_in.type_path = self.type_path
+        error: BaseException = Reject(self.summary) if self.is_reject else stand_in
         with suppress(Exception):
             copy = pickle.loads(self.pickled)
             if summary(copy) == self.summary:  # an `__init__` may build another text from the same arguments
@@ -83,6 +93,6 @@ class Done(NamedTuple):
     """Ends a process's start or a `Work`."""
 
     result: Any = None
-    """Only for a request."""
+    """Only for a request or a job."""
     failure: Failure | None = None
     is_too_large: bool = False

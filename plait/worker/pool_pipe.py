@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 import socket
 import struct
+import threading
 from contextlib import suppress
 from typing import Any
 
@@ -49,9 +50,11 @@ class BlockingPipe:
         connected.setblocking(True)  # whatever the application's default timeout
         self._socket = connected
         self._reader = _Reader(connected)
+        self._sending = threading.Lock()
 
     def send(self, message: object) -> None:
-        self._socket.sendall(_encode(message))
+        with self._sending:
+            self._socket.sendall(_encode(message))
 
     def receive(self) -> Any:
         while not self._reader.has_message():

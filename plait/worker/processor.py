@@ -13,9 +13,11 @@ from plait.worker.logs import logger
 from plait.worker.metrics import HandlerMetrics, Outcome, has_prometheus
 from plait.worker.middleware import Middleware
 from plait.worker.outcomes import Outcomes
+from plait.worker.progress import ProgressThrottle
 from plait.worker.registry import Plan
 from plait.worker.run import Run, Surroundings
 from plait.worker.stopper import Stopper
+from plait.worker.tasks import unknown_task
 
 
 class Processor:
@@ -26,6 +28,7 @@ class Processor:
         self.name = plan.handler.name
         self.source = registration.source
         self.outcomes = outcomes
+        self.is_pooled = plan.is_pooled
         self._around = around
         self._task_name = registration.task_name
         self._timeout_s = registration.policy.timeout_s
@@ -35,7 +38,7 @@ class Processor:
         self._middleware = middleware
         self._executor = executor
         self._metrics_of = cache(partial(HandlerMetrics, source=self._source_name)) if has_prometheus() else None
-        if self._metrics_of is not None and self._task_name is None:
+        if self._metrics_of is not None and self._task_name is None and registration.function is not unknown_task:
             self._metrics_of(self.name)  # so that its series start at 0
 
     async def process(self, run: Run) -> None:
@@ -43,13 +46,17 @@ class Processor:
         run.name = (self._task_name and self._task_name(run.message)) or self.name
         outcome: Outcome = "interrupted"
         try:
-            outcome = await (self.outcomes.on_exhausted(run) if run.is_exhausted else self._attempt(run))
+            if run.message.is_cancelled:
+                outcome = await self.outcomes.on_cancelled(run)
+            else:
+                outcome = await (self.outcomes.on_exhausted(run) if run.is_exhausted else self._attempt(run))
         finally:
             if self._metrics_of is not None:
                 self._metrics_of(run.name).count(outcome, run.waited_s)
 
     async def _attempt(self, run: Run) -> Outcome:
         attempt = Attempt(run.name, self._source_name, run.message.read_only(), run.number)
+        attempt._on_progress = partial(self._report_progress, run)
         stopper = Stopper(attempt, run)
         try:
             result = await self._call(run, attempt, stopper)
@@ -72,7 +79,9 @@ class Processor:
             attempt, run.message, self._around.client, self._around.portal, begin, stopper.off_the_clock, run.calls
         )
         execute = partial(self._middleware.around_execution, attempt, partial(self._executor, job))
-        stop_watching = run.consumer.watch_lease(run.message, partial(stopper.stop, "lease lost"))
+        stop_watching = run.consumer.watch_lease(
+            run.message, partial(stopper.stop, "lease lost"), partial(stopper.stop, "cancelled")
+        )
         try:
             return await stopper.run(execute, run.tasks, self._timeout_s)
         finally:
@@ -81,6 +90,16 @@ class Processor:
                 metrics = self._metrics_of(run.name)
                 metrics.running.dec()
                 metrics.duration.observe(time.monotonic() - run.began_s)
+
+    def _report_progress(self, run: Run, report: str) -> None:
+        """Runs in the handler's thread."""
+        timers = self._around.client._connection.timers
+        if run.progress is None:
+            run.progress = ProgressThrottle(
+                run.message.send_progress,
+                lambda delay_s, call: timers.call_threadsafe(partial(timers.call_later, delay_s, call)),
+            )
+        run.progress.offer(report)
 
     def _begin(self, run: Run) -> None:
         run.began_s = time.monotonic()
@@ -101,6 +120,8 @@ class Processor:
                 "%s cannot be stopped on %s (%s), and keeps its slot. To have it killed, run it in a process.\n%s",
                 *(run.name, self.outcomes.describe(run.message), attempt.stop_reason, stacks),
             )
+        if attempt.stop_reason == "cancelled":
+            return await self.outcomes.on_cancelled(run)
         if attempt.stop_reason != "time limit":
             return await self.outcomes.on_lost_lease(run)
         in_thread = next((call.error for call in run.calls if call.is_in_thread), None)

@@ -12,14 +12,17 @@ from typing import Any
 from weakref import WeakSet
 
 from plait.client.messages.types import Received
+from plait.tasks.task import Task
 from plait.wire.errors import SettingInvalid
 from plait.worker.handler import Handler, name_of
 from plait.worker.hooks import Hooks
 from plait.worker.middleware import Middleware
 from plait.worker.options import Policy
 from plait.worker.sources import Source
+from plait.worker.tasks import TaskHandler
 
 POOL_PROCESS_NAME = "plait-pool"
+AnyHandler = Handler | TaskHandler
 _Signature = frozenset[tuple[str, str]]
 """Each handler's source and name."""
 
@@ -35,9 +38,19 @@ class Registration:
     is_timer: bool = False
     task_name: Callable[[Received], str | None] | None = None
     """For a function that runs several tasks: names a message's task in logs and metrics, if it is known."""
+    task: Task[Any, Any] | None = None
+    """If set, the handler gets only the messages that name this task, and the source's other one gets the rest."""
+    runs_jobs: bool = False
+    """Whether the handler returns JSON, which the broker keeps as a job's result, as it does the errors."""
 
-    def handler(self) -> Handler:
+    @property
+    def key(self) -> str:
+        return str(self.source) if self.task is None else f"task {self.task.name} of {self.source}"
+
+    def handler(self) -> AnyHandler:
         """Raises SettingInvalid."""
+        if self.task is not None:
+            return TaskHandler(self.task)
         return Handler(self.function, self.scope, self.is_periodic)
 
 
@@ -46,14 +59,14 @@ class Plan:
     """How one handler runs."""
 
     registration: Registration
-    handler: Handler
+    handler: AnyHandler
     is_pooled: bool
 
 
 class Registry:
     def __init__(self) -> None:
         self.registrations: dict[str, Registration] = {}
-        """By source."""
+        """By key."""
         self.hooks = Hooks()
         self.middleware = Middleware()
         self.rebuild: Callable[[], Registry] | None = None
@@ -63,7 +76,11 @@ class Registry:
 
     def add(self, registration: Registration) -> None:
         """Raises SettingInvalid."""
-        source = str(registration.source)
+        source = registration.key
+        if source in self.registrations and registration.task is not None:
+            raise SettingInvalid(
+                f'This worker already has a {source}. Give one of them another, as in name="...".'
+            )
         if source in self.registrations:
             raise SettingInvalid(
                 f"This worker already has a handler for {source}, and each message goes to only one. "
@@ -79,9 +96,6 @@ class Registry:
             frame = frame.f_back
         if frame is not None:
             self._modules[frame.f_globals.get("__name__", "__main__")] = None
-
-    def handler_of(self, source: str) -> Handler:
-        return self.registrations[source].handler()
 
     def loader(self) -> Callable[[], Registry]:
         """Return a function that can be pickled, and that gives this registry in a new process."""

@@ -14,6 +14,7 @@ from plait.worker.calls import Call
 from plait.worker.hooks import Hook
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.messages import HandlerMessage
+from plait.worker.progress import ProgressThrottle
 from plait.worker.threads import Threads
 
 
@@ -37,6 +38,7 @@ class Run:
     is_running: bool = False
     waited_s: float | None = None
     """From when the message was due until its first attempt began."""
+    progress: ProgressThrottle | None = None
 
 
 @dataclass(frozen=True, slots=True)

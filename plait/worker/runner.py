@@ -11,6 +11,7 @@ from plait.client.messages.types import Leased
 from plait.client.queues.consumer import Consumer
 from plait.client.runtime.backoff import JitteredBackoff
 from plait.wire.errors import LeaseLost, NotFound, PlaitError, Unavailable
+from plait.worker.attempt import task_of
 from plait.worker.isolation import CRASHES_MIN, Isolation
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage
@@ -26,9 +27,13 @@ BUSY_DELAY_S = 1.0
 class Runner:
     """Runs a handler on a source's messages until `stop` is called."""
 
-    def __init__(self, processor: Processor, slots: Slots, isolation: Isolation | None) -> None:
-        """`isolation` is None for a handler in the pool, whose crashes end only its own process."""
+    def __init__(
+        self, processor: Processor, tasks: dict[str, Processor], slots: Slots, isolation: Isolation
+    ) -> None:
+        """`processor` gets the messages that name none of the `tasks`."""
         self.processor = processor
+        self.name = ", ".join(tasks) or processor.name
+        self._tasks = tasks
         self.slots = slots
         self._outcomes = processor.outcomes
         self._client = processor.outcomes.client
@@ -67,13 +72,15 @@ class Runner:
         source = self._source
         self._declared = await source.declare(self._client)
         settings = self._declared.settings
-        self._outcomes.limit_attempts(settings.get("max_deliveries"))
+        processors = list(self._tasks.values()) or [self.processor]
+        for processor in processors:
+            processor.outcomes.limit_attempts(settings.get("max_deliveries"))
         consumer = await source.consume(self._client, self.slots.count)
         await consumer.start()
         is_routed = settings.get("dead_letter_exchange") is not None
         logger.info(
             "%s is consuming %s (concurrency %d, max attempts %d, dead letters go to %s)",
-            *(self.processor.name, source, self.slots.count, self._outcomes.max_attempts),
+            *(self.name, source, self.slots.count, max(each.outcomes.max_attempts for each in processors)),
             "its exchange" if is_routed else settings.get("dead_letter") or source.dead_letter,
         )
         return consumer
@@ -153,6 +160,8 @@ class Runner:
 
     async def _run_fairly(self, run: Run) -> None:
         message = run.message
+        processor = self._tasks.get(task_of(message), self.processor) if self._tasks else self.processor
+        outcomes = processor.outcomes
         if message.deliveries > 1:  # the broker knows which deliveries ended through no fault of the message
             page = await self._declared.browsable.peek(1, partition=message.partition, from_offset=message.offset)
             for peeked in page:
@@ -163,16 +172,16 @@ class Runner:
             else:
                 raise lease_lost(message.partition, message.offset, "ack")
         is_suspect = run.crashes >= CRASHES_MIN
-        if await self._outcomes.is_exhausted(run):
-            is_suspect = self._outcomes.is_blame_in_doubt(run)
+        if await outcomes.is_exhausted(run):
+            is_suspect = outcomes.is_blame_in_doubt(run)
             run.is_exhausted = not is_suspect
-            run.number = self._outcomes.max_attempts
+            run.number = outcomes.max_attempts
         isolation = self._isolation
-        if isolation is None or not is_suspect:
-            await self.processor.process(run)
+        if processor.is_pooled or not is_suspect:  # in the pool, a crash ends only the message's own process
+            await processor.process(run)
         elif isolation.is_taken:  # the consumer is paused, and postponing would reset the count of crashes
             run.consumer.release_soon(message)
         else:
             logger.warning("Running %s alone, after %d crashes", self._outcomes.describe(message), run.crashes)
             async with isolation.alone(run.crashes, run.tasks):
-                await self.processor.process(run)
+                await processor.process(run)

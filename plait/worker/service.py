@@ -45,17 +45,20 @@ class ServiceSettings:
     processes: int | None
     max_jobs_per_process: int | None
     max_process_memory_bytes: int | None
+    has_pool: bool = True
+    """False runs all handlers in this process, as a test needs."""
 
 
 def plan_handlers(registry: Registry, settings: ServiceSettings) -> list[Plan]:
     """Raises SettingInvalid."""
     if not registry.registrations:
-        raise SettingInvalid("The worker has no handlers. Add one with @app.queue(...) or @app.subscription(...).")
+        raise SettingInvalid("The worker has no handlers. Add one with @app.task or @app.queue(...).")
     plans = []
     for registration in registry.registrations.values():
         handler = registration.handler()
         pool = registration.policy.pool
         is_pooled = pool == "processes" or (pool is None and bool(settings.processes) and not handler.wraps_async)
+        is_pooled = is_pooled and settings.has_pool
         if is_pooled and handler.takes_async_objects:
             raise SettingInvalid(
                 f"Handler {handler.name} runs in the pool, where it cannot use plait.Client or plait.Leased. Make "
@@ -85,7 +88,10 @@ class Service:
         self._pool = self._create_pool([plan for plan in plans if plan.is_pooled])
         self._isolation = Isolation()
         around = Surroundings(client, LoopPortal(client), self._threads, registry.hooks.error)
-        self._runners = [self._create_runner(around, plan) for plan in plans]
+        by_source: dict[str, list[Plan]] = {}
+        for plan in plans:
+            by_source.setdefault(str(plan.registration.source), []).append(plan)
+        self._runners = [self._create_runner(around, of_source) for of_source in by_source.values()]
         self._awake_s = time.monotonic()
         self._has_started = False
         self._failures: list[BaseException] = []
@@ -118,7 +124,7 @@ class Service:
         if self._pool is not None and self._pool.start_failure:
             health.not_live.append(f"a process of the pool cannot start: {self._pool.start_failure}")
         for runner in self._runners:
-            name = runner.processor.name
+            name = runner.name
             for since_s in list(runner.slots.stuck_since_s.values()):
                 health.not_live.append(f"an attempt of {name} has been stuck for {now_s - since_s:.0f} s")
             consumer = runner.slots.consumer
@@ -135,38 +141,43 @@ class Service:
         settings = self._settings
         setup = Setup(
             self._registry.loader(),
-            tuple(str(plan.registration.source) for plan in plans),
-            self._connect_arguments() if any(plan.handler.takes_blocking_client for plan in plans) else None,
+            tuple(plan.registration.key for plan in plans),
+            self._connect_arguments(is_needed=any(plan.handler.takes_blocking_client for plan in plans)),
             logging.getLogger().level,
             settings.max_process_memory_bytes,
         )
         return Pool(settings.processes or _usable_cores(), settings.max_jobs_per_process, setup, self._threads)
 
-    def _connect_arguments(self) -> Mapping[str, Any]:
+    def _connect_arguments(self, *, is_needed: bool) -> Mapping[str, Any] | None:
         arguments = self._client._connect_arguments
         try:
             pickle.dumps(arguments)
         except (pickle.PicklingError, TypeError, AttributeError) as error:
+            if not is_needed:
+                return None
             raise SettingInvalid(
                 f"A handler in the pool takes a client, but `connect`'s arguments cannot be pickled: {error}. "
                 "Pass files for TLS, and a module-level function for a token."
             ) from None
         return arguments
 
-    def _create_runner(self, around: Surroundings, plan: Plan) -> Runner:
+    def _create_runner(self, around: Surroundings, plans: list[Plan]) -> Runner:
+        """`plans` has the source's own handler, and then those of its tasks."""
+        own, *tasks = plans
+        uses_pool = any(plan.is_pooled for plan in plans)
+        default = self._pool.size if uses_pool and self._pool is not None else 1
+        slots = Slots(own.registration.policy.concurrency or default)
+        self._isolation.slots.append(slots)
+        by_task = {plan.handler.name: self._create_processor(around, plan, slots) for plan in tasks}
+        return Runner(self._create_processor(around, own, slots), by_task, slots, self._isolation)
+
+    def _create_processor(self, around: Surroundings, plan: Plan, slots: Slots) -> Processor:
         registration = plan.registration
-        policy = registration.policy
         middleware = Middleware() if registration.is_timer else self._registry.middleware
         executor: Executor = partial(run_here, plan.handler, middleware, self._threads)
-        concurrency = policy.concurrency or 1
         if plan.is_pooled and self._pool is not None:
-            executor = self._pool.run
-            concurrency = policy.concurrency or self._pool.size
-        slots = Slots(concurrency)
-        self._isolation.slots.append(slots)
-        outcomes = Outcomes(around, registration.source, policy, concurrency)
-        processor = Processor(around, plan, outcomes, middleware, executor)
-        return Runner(processor, slots, None if plan.is_pooled else self._isolation)
+            executor = partial(self._pool.run, registration.key)
+        return Processor(around, plan, Outcomes(around, registration, slots.count), middleware, executor)
 
     async def _run_handlers(self) -> None:
         async with AsyncExitStack() as stack:

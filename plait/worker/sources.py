@@ -7,8 +7,6 @@ refuses is logged, and the worker runs.
 from __future__ import annotations
 
 import logging
-import os
-import socket
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -19,6 +17,7 @@ from plait.client.client import Client
 from plait.client.destination import Description, Kind
 from plait.client.queues.browse import Browsable
 from plait.client.queues.consumer import Consumer
+from plait.client.queues.queue import Queue
 from plait.client.reconcile import (
     Plan,
     Reconciled,
@@ -36,6 +35,7 @@ from plait.wire.errors import AlreadyExists, NotFound, PermissionDenied, PlaitEr
 from plait.wire.filters import Filter, filter_from
 from plait.wire.worker_settings import DEAD_LETTER_PREFIX, declaration, declared_by_worker
 from plait.worker.deploy import changes_in_code, has_dead_letter_target, plan_repair, plan_start
+from plait.worker.job_records import worker_name
 
 TARGET_MISSING = "dead_letter_missing"
 """A flag in a source's description. A worker that logs in relies on it, because looking up the dead-letter queue
@@ -103,6 +103,10 @@ class QueueSource:
         await _name_after_process(client)
         queue = await client.queue(self.name, create=False)
         return queue.consume(prefetch=prefetch)
+
+    async def open(self, client: Client) -> Queue:
+        """Return the queue for publishing. If it is missing, create it as the worker would."""
+        return Queue(client, client._update_publishers(await self._open(client, self._code())), client._replies)
 
     def _code(self) -> dict[str, Any]:
         """Return the settings that the code declares, and that can change later."""
@@ -273,7 +277,7 @@ async def _create_if_missing(client: Client, name: str) -> None:
 
 async def _name_after_process(client: Client) -> None:
     """Put the host and the process id into the client's name, under which operators see its consumers."""
-    process = f"{socket.gethostname()}:{os.getpid()}"
+    process = worker_name()
     name = client._connection.name
     if not name.startswith(process):
         await client._rename(f"{process} {name or 'plait worker'}")

@@ -1,4 +1,4 @@
-"""Stops one attempt at its time limit, or when its lease is lost.
+"""Stops one attempt at its time limit, when its job is cancelled, or when its lease is lost.
 
 Rule: work that has been completed is not repeated. So a thread or a commit, which cannot be interrupted,
 is only asked to stop at first.
@@ -7,6 +7,7 @@ is only asked to stop at first.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -43,7 +44,10 @@ class Stopper:
     async def run(self, function: Callable[[], Awaitable[Any]], tasks: TaskGroup, timeout_s: float | None) -> Any:
         """If the attempt gets a `stop_reason`, neither the result nor the exception means anything."""
         if timeout_s is None:
-            return await self._run_stoppably(function)
+            result = await self._run_stoppably(function)
+            if self._scope.cancelled_caught:
+                self._attempt._stop("cancelled")  # unless it has a reason, its thread has not ended in time
+            return result
         call = Call(is_in_thread=False)  # in a task of its own, because a coroutine can shield itself
         self._calls.append(call)
         tasks.start_soon(self._run_call, function, call, timeout_s)
@@ -55,7 +59,7 @@ class Stopper:
                 await call.ended.wait()
         if call.ended.is_set():
             return await call.result()
-        self._attempt._stop("time limit")
+        self._attempt._stop(self._attempt._overdue or "time limit")
         self._scope.cancel()
         return None
 
@@ -78,8 +82,12 @@ class Stopper:
             return
         if self._timer is not None:
             self._timer.cancel()
-        if reason == "time limit" and self._may_finish():
-            self._attempt._mark_overdue()
+        if reason != "lease lost" and self._may_finish():
+            self._attempt._mark_overdue(reason)
+            if self._timer is None:
+                self._scope.deadline = anyio.current_time() + CLEANUP_S
+            return
+        if self._attempt._overdue == "cancelled" and reason == "time limit":  # `run` was only woken by the cancel
             return
         self._attempt._stop(reason)
         if self._asyncio_timeout is None:
@@ -90,8 +98,13 @@ class Stopper:
             self._scope.deadline = now_s + CLEANUP_S
 
     def _may_finish(self) -> bool:
-        is_in_thread = any(call.is_in_thread and not call.ended.is_set() for call in self._calls)
-        return is_in_thread or self._message.is_committing
+        """Return whether the handler cannot be interrupted, or has only just returned."""
+        for call in self._calls:
+            if call.is_in_thread and not (call.ended.is_set() and inspect.isawaitable(call.value)):
+                return True
+            if not call.is_in_thread and call.ended.is_set():
+                return True
+        return self._message.is_committing
 
     async def has_ended(self) -> bool:
         """Wait briefly for the threads and the task of a stopped attempt."""

@@ -239,7 +239,7 @@ def consume(session: Session, request: core.Consume, _: memoryview) -> None:
 @handles(core.Settle)
 def settle(session: Session, request: core.Settle, _: memoryview) -> None:
     session.consumers.settle(request)
-    if request.action == "extend":
+    if request.action in ("extend", "renew"):
         session.cover_lease(request.span_ms)
 
 

@@ -7,6 +7,7 @@ from gateways.native.handlers import (  # noqa: F401 - importing a module regist
     definitions,
     exchanges,
     handshake,
+    jobs,
     mirrors,
     permissions,
     policies,

@@ -35,6 +35,9 @@ def _missing_right(guard: Guard, destination: str, origin: Origin) -> str:
         case "exchange":
             is_allowed = guard.is_granted(_exchange_key(guard, destination, origin.name), "write")
             return "" if is_allowed else f"write permission on exchange {origin.name!r:.300}"
+        case "awaited jobs":
+            is_allowed = guard.may(origin.name, "write") or guard.may(origin.name, "read")
+            return "" if is_allowed else f"permission on the queue {origin.name!r:.300}"
         case "dead letter":
             # A redrive writes to a source queue, but only makes a topic's subscription read its record again.
             source = guard.catalogue.topic(origin.name)

@@ -18,6 +18,7 @@ from node.broker.access.declared_queues import SessionDeclaredQueues, SessionRep
 from node.broker.access.exchanges import SessionExchanges
 from node.broker.access.fanouts import SessionFanouts
 from node.broker.access.guard import Guard
+from node.broker.access.jobs import SessionJobs
 from node.broker.access.kafka.classic_groups import SessionClassicGroups
 from node.broker.access.kafka.consumer_groups import SessionKafkaGroups
 from node.broker.access.kafka.share_groups import SessionShareGroups
@@ -94,6 +95,7 @@ class BrokerSession:
         self.issuers = SessionIssuers(broker, guard)
         self.users = SessionUsers(broker, guard)
         self.queues = SessionQueues(broker, guard)
+        self.jobs = SessionJobs(broker, guard)
         self.declared = SessionDeclaredQueues(broker, guard, meter)
         self.keys = SessionKeys(broker, guard)
         self.replies = SessionReplies(broker, guard)

@@ -45,6 +45,11 @@ async def hold(rpc: RpcClient, topic: Topic, partitions: int) -> None:
                 f"{topic.name} remembers deduplication ids, whose duplicates more partitions would let through; "
                 "nothing was changed: stop publishing with ids for the length of its dedup_window_ms"
             )
+        if placement.HAS_UNIQUE_KEYS in objections:
+            raise InUse(
+                f"{topic.name} has unique jobs, whose duplicates more partitions would let through; nothing was "
+                "changed: stop enqueuing unique jobs until those have ended"
+            )
 
 
 async def release(rpc: RpcClient, topic: Topic, partitions: int) -> None:

@@ -25,8 +25,9 @@ from node.raft_groups.transient_errors import is_transient
 from node.routing.consumer_proxy import ConsumerProxy
 from node.routing.credit_pool import CreditPool
 from node.routing.rpc_client import RpcClient
+from node.rpc.jobs import SettleJobsRpc
 from node.rpc.partition import CommandRpc, SettleLeasesRpc
-from node.state.commands import leases
+from node.state.commands import jobs, leases
 from plait.wire.errors import BadRequest, NotFound, OutcomeUnknown, PlaitError, SettingInvalid, Unavailable
 from plait.wire.headers.dead_letters import shorten_error
 from replication.runtime.actor import ActorScheduler
@@ -63,6 +64,8 @@ def settle_command(
             return leases.return_(subscription, encoded, span_ms)
         case "nack":
             return leases.nack(subscription, encoded)
+        case "progress":
+            return jobs.report_progress(subscription, encoded, text)
         case "reject":
             if text:
                 return leases.reject(subscription, encoded, shorten_error(text))
@@ -170,13 +173,22 @@ class Attachment:
                 structlog.get_logger("plait.node").error("request failed", exc_info=unexpected)
 
     def settle(
-        self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]], text: str = ""
+        self,
+        partition: int,
+        action: str,
+        span_ms: int,
+        items: Sequence[tuple[int, int, int]],
+        text: str = "",
+        outcomes: Sequence[bytes] = (),
     ) -> Promise[Settled]:
         """Ack, requeue, reject or extend leased records, given as (lease id, first offset, last offset).
 
         "return" requeues after `span_ms`, "release" does so without raising the delivery count, and "extend"
-        makes the lease end `span_ms` from now. "reject" records the error `text` on the dead letters.
+        makes the lease end `span_ms` from now. "reject" records the error `text` on the dead letters, and
+        "progress" records it as a job's progress. For jobs, `outcomes` has one encoded `Outcome` for each offset.
         """
+        if outcomes and self._subscription:
+            return rejected(BadRequest("only a queue has jobs; nothing was settled"))
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
         if action == "release" and self._has_uncounted_claims:
@@ -186,12 +198,13 @@ class Attachment:
         except PlaitError as error:
             return rejected(error)
         proxy = self._proxies[partition]
-        if action != "extend":
+        if action not in ("extend", "progress"):
             proxy.on_settled(items)
             if self._suspect is not None:
                 for lease_id, _, _ in items:
                     self._end_isolation((partition, lease_id))
-        return self._rpc.call(proxy.group, SettleLeasesRpc(command))
+        request = SettleJobsRpc(command, list(outcomes)) if outcomes else SettleLeasesRpc(command)
+        return self._rpc.call(proxy.group, request)
 
     def on_acked_in_transaction(self, partition: int, items: Sequence[tuple[int, int, int]]) -> None:
         """Note an ack that does not go through `settle`."""

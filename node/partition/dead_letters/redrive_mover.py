@@ -47,6 +47,8 @@ from plait.common.token_bucket import TokenBucket
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.headers.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
+from plait.wire.headers.delivery import GROUP
+from plait.wire.headers.jobs import read_origin
 from plait.wire.partitioning import partition_for_key, partitioning_key
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
@@ -273,6 +275,12 @@ class RedriveMover:
             groups = () if queue is None else queue.groups
             if len(groups) == len(target.groups) and self._origin.group in groups:
                 return groups.index(self._origin.group)
+        headers = dict(letter.headers)
+        origin = read_origin(headers)
+        if origin is not None and target.kind == "queue" and GROUP not in headers:
+            partition, _ = origin
+            if partition < len(target.groups):
+                return partition  # a job keeps its id only there
         # A topic has no message groups, and needs each key in its own partition.
         key = letter.key if target.kind == "topic" else partitioning_key(letter.key, letter.headers)
         return 0 if key is None else partition_for_key(key, len(target.groups))

@@ -8,7 +8,7 @@ from node.delivery.record_state import RULE_LEVELS, Blame, DeliveryRules, Loss
 from node.state.redrive import RedriveSpec
 
 RULES = tuple_row(DeliveryRules, **RULE_LEVELS)
-REDRIVE_SPEC = tuple_row(RedriveSpec)
+REDRIVE_SPEC = tuple_row(RedriveSpec, offset=LEVEL_11)
 _BLAME = OneOf(plain(Blame) | {Blame.SEVERAL: LEVEL_11, Blame.MOVING: LEVEL_11})
 STEP: dict[str, Rule] = {"budget_or_loss": tuple_row(Loss, blame=_BLAME), "budget_after_loss": PLAIN}
 """The last arguments of a step that ends leases: its budget, which a `Loss` may precede."""

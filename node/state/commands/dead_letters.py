@@ -48,6 +48,8 @@ def set_target(
         budget -= shared.cost(*offset_range)
         if is_requeued:
             shared.requeue_dead_letters(*offset_range)
+            if state.jobs is not None:
+                state.jobs.revive(*offset_range, log_time_ms)
         else:
             shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*offset_range)
 

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from cluster.model.level_rules import PLAIN, Record
 from cluster.model.time_shift import TimeShift
+from node.delivery import one_record
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, DeliveryRules, returned
 from node.delivery.redrive_locks import unlock_from_redrive
 from node.delivery.subscription import SharedSubscription
@@ -30,6 +31,7 @@ from node.state.dead_letter_outbox import Outbox
 from node.state.dedup import NO_HOLD, DedupTable
 from node.state.forward_dedup import ForwardDedupTable
 from node.state.import_progress import ImportProgress
+from node.state.jobs.endings import collect_endings
 from node.state.mirror import NOT_MIRRORED
 from node.state.producers import ProducerTable
 from node.state.redis.stream import StreamMarks
@@ -208,6 +210,7 @@ def _decode(restore: Callable[[bytes], Steps[Importable]], snapshot: bytes, batc
     for name, shared in state.shared.items():
         outbox = state.topic_subscriptions[name].outbox if name in state.topic_subscriptions else state.outbox
         yield from _release(shared, outbox, state.log_time_ms)
+        collect_endings(state.jobs, shared, state.log_time_ms)
     return state
 
 
@@ -256,6 +259,10 @@ def _release(shared: SharedSubscription, outbox: Outbox, log_time_ms: int) -> St
         uncounted = record._replace(excused=record.excused + 1)  # `max_deliveries` ignores excused deliveries
         window.enter(first, last, returned(uncounted, log_time_ms))
         yield
+    for first, last in list(shared.cancelling or ()):
+        for offset in range(first, last + 1):
+            one_record.cancel(shared, offset)
+    shared.dropped_now.clear()  # the import keeps this cluster's counts
     # Records that a redrive is moving have the same state as dead letters, but are not in this outbox.
     in_redrive = subtract(normalize(moving), normalize(outbox.ranges()))
     for first, last in in_redrive:

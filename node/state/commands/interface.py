@@ -10,6 +10,7 @@ from node.delivery.subscription import SharedSubscription
 from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import Outbox
 from node.state.dedup import DedupTable, ResizeHold
+from node.state.jobs.tracker import JobTracker
 from node.state.mirror import MirrorState
 from node.state.producers import ProducerTable
 from node.state.queue_usage import QueueUsage
@@ -51,6 +52,7 @@ class State(Protocol):
     tier: Tier
     time_index: TimeIndex
     mirror: MirrorState
+    jobs: JobTracker | None
 
     @property
     def last_stable_offset(self) -> int: ...

@@ -125,7 +125,7 @@ def ack_delivered(
         for low, high, record in window.runs(first, last):
             # FREE covers the requeued and the delayed records.
             if record.deliveries > 0 and (record.kind == LEASED or record.kind in FREE):
-                shared.history.ack(log_time_ms, low, high, record)
+                shared.note_ack(log_time_ms, low, high, record)
                 window.leave(low, high, record)  # removes them from the indexes of their state
                 window.finish(low, high)  # removes them from the window
                 acked += high - low + 1

@@ -21,6 +21,7 @@ IDS_MAX = IDS_PER_RANGE * ENTRY_RANGES_MAX
 
 HAS_GROUPS = "groups"
 HAS_IDS = "ids"
+HAS_UNIQUE_KEYS = "unique keys"
 
 
 def _ids_cost(costs: Costs, dedup_ids: list[str], *_: Any) -> int:
@@ -60,7 +61,7 @@ def find_dedup_ids(state: State, _: int, log_time_ms: int, dedup_ids: list[str],
 def hold_for_resize(state: State, _: int, log_time_ms: int, partitions: int, hold_ms: int, /) -> str:
     """Hold back new message groups and ids until the count is `partitions`, for at most `hold_ms`.
 
-    If the partition has any already, change nothing and return HAS_GROUPS or HAS_IDS. Otherwise return "".
+    If the partition has any already, or unique jobs, change nothing and return what it has. Otherwise return "".
     """
     if state.is_queue and len(state.shared[QUEUE_SUBSCRIPTION].window.attributes.groups):
         return HAS_GROUPS
@@ -71,6 +72,8 @@ def hold_for_resize(state: State, _: int, log_time_ms: int, partitions: int, hol
         or state.dedup_claims.remembers_any(log_time_ms)
     ):
         return HAS_IDS
+    if state.jobs is not None and state.jobs.unique_keys:
+        return HAS_UNIQUE_KEYS
     if state.resize_hold.holds(partitions, log_time_ms):  # a larger resize is running too
         partitions = state.resize_hold.partitions
     state.resize_hold = ResizeHold(partitions, log_time_ms + hold_ms)

@@ -13,12 +13,14 @@ from typing import Any
 
 from cluster.model.level_rules import PLAIN
 from node.delivery import overflow, purge
-from node.delivery.discard_counts import OVERFLOW, PURGED
+from node.delivery.discard_counts import OVERFLOW, PURGED, RETENTION
 from node.delivery.record_state import DeliveryRules
 from node.state.commands.argument_levels import RULES
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command, ranges_cost
 from node.state.commands.interface import Ranges, State
 from node.state.forward_dedup import NODE_BITS
+from node.state.jobs.endings import collect_endings
+from node.state.jobs.rows import Kind
 from node.state.subscriptions import QUEUE_SUBSCRIPTION
 from node.structures.incremental_free import free_chunk
 
@@ -76,6 +78,7 @@ def purge_step(
     before = min(before, state.next_offset)
     dropped, resume_at = purge.purge(shared, log_time_ms, first, before, leased)
     shared.dropped_now[reason] += dropped
+    collect_endings(state.jobs, shared, log_time_ms, Kind.TOO_OLD if reason == RETENTION else Kind.PURGED)
     # A quorum queue counts the records selected for delivery, to give low priorities a turn. As in RabbitMQ, a
     # purge resets that count.
     if shared.selected and reason == PURGED:

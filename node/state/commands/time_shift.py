@@ -63,6 +63,8 @@ def _shift(state: Shiftable, shift: TimeShift) -> None:
     state.resize_hold = state.resize_hold._replace(until_ms=shift.of(state.resize_hold.until_ms))
     state.usage.counted_ms = shift.of(state.usage.counted_ms)
     state.compaction.passes = [(until, shift.of(at_ms)) for until, at_ms in state.compaction.passes]
+    if state.jobs is not None:
+        state.jobs.ledger.shift_times(shift.of)
     for shared in state.shared.values():
         _shift_subscription(shared, shift, first_offset)
         shared.history = History()  # the events for message tracing are dropped, not shifted

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Annotated
@@ -31,6 +32,7 @@ from plait.common.progress import Progress
 from plait.config.paths import expand_home
 from plait.wire.batch import Record, packed_headers
 from plait.wire.headers.delivery import DELAY, DELIVER_AT, EXPIRES_AT, TTL
+from plait.wire.headers.jobs import with_origin
 from plait.wire.native.requests.browse import PEEK_MESSAGES_MAX
 
 THROTTLED_PAUSE_S = 0.5
@@ -168,6 +170,9 @@ def with_absolute_times(message: PeekedMessage) -> Received:
     headers = [(name, value) for name, value in original if name not in (DELAY, TTL)]
     if message.state == "delayed" and message.until_ms is not None:
         headers = _with_time(headers, DELIVER_AT, message.until_ms)
+    elif message.delivery.deliver_at_ms > time.time() * 1000:  # a retry has ended its delay early
+        headers = [(name, value) for name, value in headers if name != DELIVER_AT]
+    headers = with_origin(headers, message.partition, message.offset)  # so that a job keeps its id
     if message.expires_at_ms is not None:
         headers = _with_time(headers, EXPIRES_AT, message.expires_at_ms)
     packed = message._record.packed_headers if headers == original else packed_headers(headers)

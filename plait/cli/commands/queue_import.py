@@ -32,6 +32,7 @@ from plait.common.exit_codes import print_error
 from plait.common.plural import plural
 from plait.common.progress import Progress
 from plait.wire.headers.delivery import DEDUP, DELAY, DELIVER_AT, EXPIRES_AT, GROUP, read_delivery
+from plait.wire.headers.jobs import AFTER, UNIQUE
 from plait.wire.partitioning import partition_for_key, partitioning_key
 from plait.wire.tenants import SQS_FIFO_SUFFIX
 
@@ -183,8 +184,9 @@ class Importer:
 
     def _adapt(self, message: Exported, line: int) -> Exported:
         """Change the headers with which the queue would drop the message or delay it again."""
-        headers = [header for header in message.headers if header[0] != DEDUP]
-        had_dedup_id = len(headers) < len(message.headers)
+        # A callback names its jobs by their old positions, so it stays scheduled until it is retried.
+        headers = [header for header in message.headers if header[0] not in (DEDUP, UNIQUE, AFTER)]
+        had_dedup_id = DEDUP in dict(message.headers)
         if had_dedup_id and self._queue.name.endswith(SQS_FIFO_SUFFIX):  # such a queue can require an id
             headers.append((DEDUP, f"{self._id}-{line}".encode()))
         if self._queue.settings.get("delay_ms") and not {DELAY, DELIVER_AT} & dict(headers).keys():

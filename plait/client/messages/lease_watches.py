@@ -21,9 +21,12 @@ _logger = logging.getLogger("plait")
 
 
 class _Watch:
-    __slots__ = ("callback", "message")
+    __slots__ = ("callback", "message", "on_cancel")
 
-    def __init__(self, message: Leased, callback: Callable[[], None]) -> None:
+    def __init__(
+        self, message: Leased, callback: Callable[[], None], on_cancel: Callable[[], None] | None
+    ) -> None:
+        self.on_cancel = on_cancel
         self.message = message
         self.callback = callback
 
@@ -41,19 +44,21 @@ class LeaseWatches:
     def __bool__(self) -> bool:
         return bool(self._watches)
 
-    def add(self, message: Leased, callback: Callable[[], None]) -> Callable[[], None]:
+    def add(
+        self, message: Leased, callback: Callable[[], None], on_cancel: Callable[[], None] | None = None
+    ) -> Callable[[], None]:
         """Watch a message, and return a function that ends the watch. `callback` never runs within this call."""
-        watch = _Watch(message, callback)
+        watch = _Watch(message, callback, on_cancel)
         self._watches[watch] = None
         end_s = message.lease.end_s(message.offset)
-        if end_s == -math.inf:  # the client may be closed, and then runs no timers
+        if end_s == -math.inf or message.lease.cancelled:  # the client may be closed, and then runs no timers
             self._loop.call_soon(self.check)
         else:
             self._check_by(end_s - self._early_s)
         return partial(self._watches.pop, watch, None)
 
     def check(self) -> None:
-        """Report the leases that have ended or are about to."""
+        """Report the leases that have ended or are about to, and the messages that were cancelled."""
         now_s = self._loop.time()
         next_s = math.inf
         for watch in list(self._watches):
@@ -61,8 +66,11 @@ class LeaseWatches:
             lost_at_s = message.lease.end_s(message.offset) - self._early_s
             if lost_at_s <= now_s:
                 self._report(watch)
-            else:
-                next_s = min(next_s, lost_at_s)
+                continue
+            next_s = min(next_s, lost_at_s)
+            if watch.on_cancel is not None and message.lease.is_cancelled(message.offset):
+                on_cancel, watch.on_cancel = watch.on_cancel, None
+                _call_if_open(message, on_cancel)
         self._check_by(next_s)
 
     def report_all(self) -> None:
@@ -74,11 +82,7 @@ class LeaseWatches:
         if watch not in self._watches:  # an earlier callback has ended it
             return
         del self._watches[watch]
-        if watch.message._is_open():
-            try:
-                watch.callback()
-            except Exception:  # it must not end the connection's task
-                _logger.exception("The callback of watch_lease failed.")
+        _call_if_open(watch.message, watch.callback)
 
     def _check_by(self, when_s: float) -> None:
         if when_s < self._check_at_s:
@@ -89,3 +93,11 @@ class LeaseWatches:
         if when_s == self._check_at_s:  # otherwise an earlier timer has replaced this one
             self._check_at_s = math.inf
             self.check()
+
+
+def _call_if_open(message: Leased, callback: Callable[[], None]) -> None:
+    if message._is_open():
+        try:
+            callback()
+        except Exception:  # it must not end the connection's task
+            _logger.exception("The callback of watch_lease failed.")

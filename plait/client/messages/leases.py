@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from plait.client.runtime.future import Future
 from plait.wire.errors import LeaseLost
 from plait.wire.headers.dead_letters import shorten_error
+from plait.wire.native.requests.jobs import OUTCOMES_MAX
 
 SETTLE_FRAME_RANGES_MAX = 2_000
 """Maximum ranges per SETTLE frame."""
@@ -28,6 +29,7 @@ class Lease:
 
     __slots__ = (
         "ahead",
+        "cancelled",
         "deliveries",
         "ends_s",
         "first",
@@ -75,6 +77,11 @@ class Lease:
         """When the lease times out, by its delivery or its last confirmed renewal."""
         self.record_ends_s: dict[int, float] | None = None
         """Replaces `ends_s` for the offsets that `extend` has named since the last renewal, or that are lost."""
+        self.cancelled: Sequence[Range] = ()
+        """What the latest renewal has reported as cancelled. It may also have the offsets of other leases."""
+
+    def is_cancelled(self, offset: int) -> bool:
+        return any(first <= offset <= last for first, last in self.cancelled)
 
     def end_s(self, offset: int) -> float:
         """Return when the lease of one record times out, or minus infinity if it is known to have ended."""
@@ -117,9 +124,12 @@ class Settlement:
         "_frames_in_flight",
         "_items",
         "action",
+        "cancelled",
         "error",
         "future",
         "lost",
+        "outcome_bytes",
+        "outcomes",
         "partition",
         "renews",
         "span_ms",
@@ -137,6 +147,10 @@ class Settlement:
         """Whether the batch includes a call such as `ack_soon`, whose failure `Consumer.flush` must report."""
         self.lost: list[Range] = []
         """The offsets that the broker did not settle, because their lease had ended."""
+        self.cancelled: list[Range] = []
+        self.outcomes: dict[tuple[int, int], bytes] | None = None
+        """If the records are jobs, each one's encoded `Outcome` by its (lease id, offset)."""
+        self.outcome_bytes = 0
         self.renews: list[tuple[Lease, float]] = []
         """The leases being extended, each with its new expiry time if the extension succeeds."""
         self.future: Future[None] = Future()
@@ -174,13 +188,15 @@ class Settlement:
         self._frames_in_flight = len(frames)
         return frames
 
-    def on_response(self, lost: list[Range]) -> None:
-        """Handle one frame's response, which lists the ranges whose lease was lost."""
+    def on_response(self, lost: list[Range], cancelled: Sequence[Range] = ()) -> None:
+        """Handle one frame's response, which lists the ranges whose lease was lost, and those to stop work on."""
         self.lost += lost
+        self.cancelled += cancelled
         self._frames_in_flight -= 1
         if not self._frames_in_flight:
             for lease, until_s in self.renews:
                 lease.on_renewed(until_s, self.lost)
+                lease.cancelled = self.cancelled
             self.future.resolve(None)
 
     async def confirmed(self, offset: int) -> None:
@@ -220,6 +236,8 @@ class LeaseTracker:
         self.check_usable: Callable[[], None] = lambda: None
         """Raises if the client is closed, or belongs to another event loop or process."""
         self.clock: Callable[[], float] = lambda: 0.0
+        self.record_bytes_max: Callable[[], int] = lambda: 0
+        """Returns the broker's limit on a record, which also applies to the outcomes in one request."""
         self.on_ends_changed: Callable[[], None] = lambda: None
         """Called when a lease may end earlier than was known."""
         self._dirty = dirty  # tells the consumer that it has work, such as settlements to send
@@ -227,10 +245,12 @@ class LeaseTracker:
         self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
         """The unsent settlements, by (partition, action, span_ms, error)."""
         self._renewals: list[Settlement] = []  # unsent too
+        self._of_jobs: dict[tuple[int, str, int, str], list[Settlement]] = {}
+        """The unsent settlements with outcomes, by the same key. Each fits in one frame."""
 
     @property
     def has_unsent(self) -> bool:
-        return bool(self._settlements or self._renewals)
+        return bool(self._settlements or self._renewals or self._of_jobs)
 
     def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
         lease = Lease(self, partition, lease_id, first, count, deliveries, now_s)
@@ -238,8 +258,13 @@ class LeaseTracker:
         self.open_records += count
         return lease
 
-    def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "") -> Settlement:
-        """Queue `action` (such as "ack") for one record. For "return" (nack), `span_ms` is the retry delay."""
+    def settle(
+        self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "", outcome: bytes = b""
+    ) -> Settlement:
+        """Queue `action` (such as "ack") for one record. For "return" (nack), `span_ms` is the retry delay.
+
+        A job's `outcome` is stored in the same step.
+        """
         if lease.incarnation != self.incarnation:
             return lost_settlement(lease, offset, action)
         if offset == lease.first:
@@ -254,11 +279,35 @@ class LeaseTracker:
         self.open_records -= 1
         if not lease.open_records:
             del self._leases[lease]
-        settlement = self._settlements.get((lease.partition, action, span_ms, error))
-        if settlement is None:
-            settlement = self._open(lease.partition, action, span_ms, error)
+        key = lease.partition, action, span_ms, error
+        if outcome:
+            settlement = self._add_outcome(key, (lease.lease_id, offset), outcome)
+        else:
+            settlement = self._settlements.get(key) or self._open(*key)
         settlement.add(lease.lease_id, offset, offset)
         return settlement
+
+    def _add_outcome(self, key: tuple[int, str, int, str], job: tuple[int, int], outcome: bytes) -> Settlement:
+        settlements = self._of_jobs.setdefault(key, [])
+        latest = settlements[-1] if settlements else None
+        outcomes = None if latest is None else latest.outcomes
+        if (
+            latest is None
+            or outcomes is None
+            or len(outcomes) == OUTCOMES_MAX
+            or latest.outcome_bytes + len(outcome) > self.record_bytes_max()
+        ):
+            latest = Settlement(*key)
+            outcomes = latest.outcomes = {}
+            settlements.append(latest)
+            self._dirty()
+        outcomes[job] = outcome
+        latest.outcome_bytes += len(outcome)
+        return latest
+
+    def report_progress(self, lease: Lease, offset: int, report: str) -> None:
+        if lease.incarnation == self.incarnation and lease.is_open(offset):
+            self._open(lease.partition, "progress", 0, report).add(lease.lease_id, offset, offset)
 
     def settle_ranges(
         self, partition: int, ranges: Sequence[LeasedRange], action: str, span_ms: int = 0
@@ -399,6 +448,9 @@ class LeaseTracker:
         """Take the settlements that are waiting to be sent."""
         settlements = list(self._settlements.values())
         self._settlements.clear()
+        if self._of_jobs:
+            settlements += [settlement for of_key in self._of_jobs.values() for settlement in of_key]
+            self._of_jobs.clear()
         if self._renewals:
             settlements = self._renewals + settlements
             self._renewals = []

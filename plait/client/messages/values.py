@@ -62,6 +62,11 @@ def encode_value(value: object) -> tuple[bytes, str | None]:
             "value must be bytes, str, a dict, a list, a dataclass, a msgspec Struct or a pydantic model, got "
             f"{type(value).__name__}; put it in a dict, or encode it first"
         )
+    return encode_json(value), JSON
+
+
+def encode_json(value: object) -> bytes:
+    """Encode any value that has an exact JSON form. Raises TypeError or ValueError."""
     try:
         if "pydantic.dataclasses" in sys.modules:
             value = _with_pydantic_dataclasses(value)
@@ -70,9 +75,11 @@ def encode_value(value: object) -> tuple[bytes, str | None]:
         raise _surrogate_error("value", error) from None
     except RecursionError:
         raise ValueError("value cannot be sent as JSON: it contains itself or is nested too deeply") from None
-    if b"null" in data:  # NaN and infinity are written as null, which would silently lose the number
+    if (
+        b"null" in data and value is not None
+    ):  # NaN and infinity are written as null, which would silently lose the number
         _check_exact(msgspec.to_builtins(value, enc_hook=_without_models), data)
-    return data, JSON
+    return data
 
 
 def is_structured(value: object) -> bool:

@@ -23,6 +23,7 @@ import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import islice, repeat
 from types import TracebackType
@@ -30,6 +31,7 @@ from typing import Any
 
 import anyio
 from anyio.lowlevel import checkpoint
+from msgspec import Raw, msgpack
 
 from plait.client.messages.lease_watches import LeaseWatches
 from plait.client.messages.leases import Lease, LeaseTracker, Settlement
@@ -38,6 +40,7 @@ from plait.client.network.connection import Connection, Reply, closed_error, ign
 from plait.client.network.metadata import current_partition_count
 from plait.client.queues.admin import CLAIM_RECORDS, claim
 from plait.client.queues.flow import PREFETCH_BYTES, FlowControl
+from plait.client.queues.jobs import record_bytes_max
 from plait.client.queues.kept_leases import Adoption, Gap
 from plait.client.queues.postponed import PostponedMessages
 from plait.client.runtime.backoff import JitteredBackoff
@@ -56,9 +59,10 @@ from plait.wire.errors import (
     SettingInvalid,
 )
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_KEEP, FEATURE_POSTPONE
+from plait.wire.native.features import FEATURE_JOBS, FEATURE_KEEP, FEATURE_POSTPONE
 from plait.wire.native.pinning import PinnedName
 from plait.wire.native.requests.core import Cancel, Consume, KeepLeases, Ping, Settle
+from plait.wire.native.requests.jobs import SettleJobs
 from plait.wire.native.responses import Attached, Deliver, Ok, Settled, read_result
 
 PREFETCH_RECORDS = 100
@@ -159,6 +163,7 @@ class Attachment:
         tracker.check_usable = self.connection.check_usable
         tracker.clock = self.connection.loop.time
         tracker.on_ends_changed = self.watches.check
+        tracker.record_bytes_max = partial(record_bytes_max, self.connection)
         return tracker
 
     def _start(self) -> None:
@@ -240,6 +245,14 @@ class Attachment:
         if self._wake is None or self._wake.is_set():
             self._wake = new_event()
         await self._wake.wait()
+
+    def watch(
+        self, message: Leased, on_lost: Callable[[], None], on_cancel: Callable[[], None] | None
+    ) -> Callable[[], None]:
+        has_missed_probe = not message.lease.valid_until_s and not self.watches
+        if has_missed_probe and self._auto_extend and self._gap is None:
+            self.tracker.renew(self.connection.loop.time(), older_s=0.0, span_ms=self.lease_ms)
+        return self.watches.add(message, on_lost, on_cancel)
 
     async def flush(self) -> None:
         """Wait until all acks, nacks and rejects are confirmed. Raises the errors of `*_soon` calls."""
@@ -477,7 +490,9 @@ class Attachment:
         if self._abandoned or self.error is not None or not (self._attached or self._gap):
             return  # CANCEL will requeue them
         now_s = self.connection.loop.time()
-        if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
+        if (
+            not deliver.runs
+        ):  # a lease has timed out or a message was cancelled, and the broker probes the consumer
             self._probed = True
             self.tracker.mark_unverified()
             if self._auto_extend and self.watches:  # the response says which lease it was
@@ -583,8 +598,37 @@ class Attachment:
                 self._fail_waiting(self._gap)
         elif request.action == "release" and request.span_ms:
             self._postpone(settlement, request)
+        elif settlement.outcomes and self.connection.supports(FEATURE_JOBS):
+            self._send_outcomes(settlement, request, settlement.outcomes)
+        elif request.action == "progress" and not self.connection.supports(FEATURE_JOBS):
+            self._in_flight.pop(settlement, None)
+            settlement.on_response([])
         else:
-            self.connection.post(request, partial(self._on_settle_response, settlement, request))
+            sent = replace(request, action=self._extension) if settlement.renews else request
+            self.connection.post(sent, partial(self._on_settle_response, settlement, request))
+
+    @property
+    def _extension(self) -> str:
+        """The action that extends leases, and tells of cancelled messages if the broker can."""
+        return "renew" if self.connection.supports(FEATURE_JOBS) else "extend"
+
+    def _send_outcomes(
+        self, settlement: Settlement, request: Settle, outcomes: dict[tuple[int, int], bytes]
+    ) -> None:
+        """Settle jobs. A cluster that is still being upgraded stores no outcomes, and gets `request` instead."""
+        on_settled = partial(self._on_settle_response, settlement, request)
+
+        def on_response(reply: Reply) -> None:
+            if not isinstance(reply, Ok) and reply.details.get("reason") == FEATURE_LEVEL:
+                self.connection.post(request, on_settled)
+            else:
+                on_settled(reply)
+
+        jobs = SettleJobs(
+            self.tag, request.partition, request.action, request.span_ms, request.ranges, request.error
+        )
+        payload = msgpack.encode([Raw(outcomes[job]) for job in sorted(outcomes)])  # in the order of the ranges
+        self.connection.post(jobs, on_response, [payload])
 
     def _postpone(self, settlement: Settlement, request: Settle) -> None:
         """Send a release with a delay. If the broker cannot delay it, hold the messages for that time."""
@@ -611,10 +655,11 @@ class Attachment:
 
     def _on_settle_response(self, settlement: Settlement, request: Settle, reply: Reply) -> None:
         if isinstance(reply, Ok):
-            settlement.on_response(read_result(Settled, reply).lost)
+            settled = read_result(Settled, reply)
+            settlement.on_response(settled.lost, settled.cancelled)
             if settlement.future.done:
                 self._in_flight.pop(settlement, None)
-                if settlement.lost and settlement.renews:
+                if settlement.renews and (settlement.lost or settlement.cancelled):
                     self.watches.check()
                 if settlement.unawaited:
                     self.tracker.lost_records += sum(last - first + 1 for first, last in settlement.lost)
@@ -704,7 +749,7 @@ class Attachment:
         lease = message.lease
         ranges = [(lease.lease_id, message.offset, lease.last)]
         self.connection.post(
-            Settle(self.tag, lease.partition, "extend", self.lease_ms, ranges),
+            Settle(self.tag, lease.partition, self._extension, self.lease_ms, ranges),
             partial(self._verified, lease, message.offset, anyio.current_time() + self.lease_ms / 1000),
         )
 
@@ -714,7 +759,9 @@ class Attachment:
             self.connection.timers.call_later(self._backoff.next_s(), self._end_verifying)
             return
         lost: set[int] = set()
-        for first, last in read_result(Settled, reply).lost:
+        settled = read_result(Settled, reply)
+        lease.cancelled = [*lease.cancelled, *settled.cancelled]
+        for first, last in settled.lost:
             lost.update(range(first, last + 1))
         if lost:
             for message in self._take_current():
@@ -886,14 +933,17 @@ class Consumer:
         if self._attachment is not None:
             self._attachment.set_paused(paused)
 
-    def watch_lease(self, message: Leased, callback: Callable[[], None]) -> Callable[[], None]:
+    def watch_lease(
+        self, message: Leased, callback: Callable[[], None], on_cancel: Callable[[], None] | None = None
+    ) -> Callable[[], None]:
         """Call `callback` once, on the event loop, if `message` loses its lease. Return a function that cancels.
 
         A lease is lost when the connection fails, the consumer ends or the broker refuses to renew it, or shortly
         before it times out. The callback does not run once this `message` is settled or a transaction has it.
+        `on_cancel` is called in the same way if `Queue.cancel` names the message, which keeps its lease.
         """
         assert self._attachment is not None, "the message is from this consumer"
-        return self._attachment.watches.add(message, callback)
+        return self._attachment.watch(message, callback, on_cancel)
 
     async def postpone(self, message: Leased, delay_s: Duration) -> None:
         """Requeue a message after `delay_s` seconds (at most 24 days), without counting this delivery.

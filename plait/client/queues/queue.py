@@ -13,13 +13,15 @@ from plait.client.messages.delivery import DeliveryOptions
 from plait.client.messages.types import Headers, Message, Received
 from plait.client.messages.values import Text, Value
 from plait.client.queues.admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, purge, redrive_status
-from plait.client.queues.browse import Browsable
+from plait.client.queues.browse import PAGE_ITEMS, Browsable, Page
 from plait.client.queues.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.queues.flow import PREFETCH_BYTES, check_prefetch_bytes
+from plait.client.queues.jobs import JobInfo, Positioned, change_job, get_job, info_of, list_jobs, name_in
 from plait.client.queues.receive import Receivable
 from plait.client.queues.replies import REQUEST_S, Replies, error_reply
 from plait.client.runtime.durations import Duration, seconds
 from plait.wire.errors import StorageDamaged
+from plait.wire.jobs import JobStatus
 from plait.wire.native.requests.core import Describe
 from plait.wire.native.responses import Described
 
@@ -142,6 +144,34 @@ class Queue(Destination, Browsable, Receivable):
         `records` and the partitions in `unavailable`.
         """
         return await purge(self._connection, await self.describe(), leased)
+
+    async def jobs(
+        self, limit: int = PAGE_ITEMS, *, task: str = "", status: JobStatus | None = None, after: str | None = None
+    ) -> Page[JobInfo]:
+        """Return a page of up to `limit` jobs, unfinished or ended, in the order of their ids.
+
+        `task` and `status` filter them, and `after` is the previous page's cursor.
+        """
+        return await list_jobs(self._connection, self.name, limit, task, status or "", after)
+
+    async def job(self, job: str | Positioned) -> JobInfo:
+        """Describe a job by its id, or a message by anything with `partition` and `offset`. Raises NotFound."""
+        return info_of(self.name, await get_job(self._connection, name_in(self.name, job), with_details=True))
+
+    async def cancel(self, job: str | Positioned) -> JobInfo:
+        """Cancel one job or message, named as in `job`, and return its state after that. Raises NotFound.
+
+        One that is not leased is never delivered. A leased one is not delivered again, and a `Worker` stops it.
+        """
+        return info_of(self.name, await change_job(self._connection, name_in(self.name, job), "cancel"))
+
+    async def retry(self, job: str | Positioned) -> JobInfo:
+        """Retry one job or message, named as in `job`, and return its state after that. Raises NotFound or InUse.
+
+        A failed, cancelled or expired job runs again. A delayed message is delivered now. A dead letter in this
+        queue returns to its source.
+        """
+        return info_of(self.name, await change_job(self._connection, name_in(self.name, job), "retry"))
 
     async def redrive(
         self,

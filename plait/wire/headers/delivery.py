@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from plait.wire import Buffer
 from plait.wire.errors import BadRequest
+from plait.wire.headers.jobs import UNIQUE
 
 PREFIX = b"plait."
 """Prefix of all header names that the broker interprets."""
@@ -26,7 +27,7 @@ CORRELATION_ID = "plait.correlation-id"
 """Request-reply header that matches a reply to its request."""
 REPLY_TO = "plait.reply-to"
 """Request-reply header naming the reply queue."""
-ONCE = frozenset((DELIVER_AT, DELAY, EXPIRES_AT, TTL, DEDUP))
+ONCE = frozenset((DELIVER_AT, DELAY, EXPIRES_AT, TTL, DEDUP, UNIQUE))
 """Headers that apply only in the queue a message was published to, and not after it is moved."""
 
 PRIORITY_MAX = 9

@@ -16,14 +16,14 @@ from msgspec import Struct
 from plait.wire.amqp.properties import decode_properties, with_headers
 from plait.wire.amqp.tables import MALFORMED, Table, Timestamp, decode_table
 from plait.wire.batch import packed_headers
-from plait.wire.headers import delivery
+from plait.wire.headers import delivery, jobs
 from plait.wire.headers.protocols import AMQP_PROPERTIES, AMQP_TEXT_PROPERTIES
 from plait.wire.headers.routing import BCC, CC, keys_header
 from plait.wire.mapping.sqs import MESSAGE_ID, SENDER
 from plait.wire.queue_arguments import AMQP_PRIORITY
 
 EXPIRATION_MS_MAX = 10 * 365 * 86_400_000
-_OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY}
+_OPTIONS = delivery.ONCE | {delivery.GROUP, delivery.PRIORITY, jobs.TASK, jobs.NONCE}
 """The header names of Plait's delivery options. ONCE has those for delays, TTLs and deduplication.
 
 A publisher may set them despite their reserved prefix.

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from plait.wire.batch import Record
-from plait.wire.headers import delivery
+from plait.wire.headers import delivery, jobs
 from plait.wire.headers.protocols import SQS_ESCAPED, SQS_TYPES
 from plait.wire.tenants import SQS_GROUP
 
@@ -39,7 +39,7 @@ AWS documents only ASCII letters, but accepts all.
 DATA_TYPE = re.compile(r"(String|Number|Binary)(\..+)?")
 
 _RESERVED_PREFIXES = ("plait.", "sqs.", "amqp.")
-_SHARED_HEADERS = (delivery.CORRELATION_ID, delivery.REPLY_TO)
+_SHARED_HEADERS = (delivery.CORRELATION_ID, delivery.REPLY_TO, jobs.TASK, jobs.NONCE)
 """Headers that are ordinary attributes in SQS, although their names have a reserved prefix."""
 _TYPES_DECODER = msgspec.json.Decoder(dict[str, str])
 # The bits of a UUID that hold its version and its variant, and their values in a random UUID.

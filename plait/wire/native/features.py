@@ -33,7 +33,9 @@ FEATURE_WORKERS = "workers"
 """Broker feature: CHANGE_IF, NAME_CLIENT and CONSUMERS."""
 FEATURE_KEEP = "keep"
 """Broker feature: KEEP_LEASES, ADOPT_LEASES, and the options `keep` and `throttled` of CONSUME."""
-BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG, FEATURE_POSTPONE, FEATURE_WORKERS, FEATURE_KEEP)
+FEATURE_JOBS = "jobs"
+"""Broker feature: SETTLE_JOBS, JOB, JOBS and CHANGE_JOB, and the actions "renew" and "progress" of SETTLE."""
+BROKER_FEATURES = (*FEATURES_OF_0_5, FEATURE_LAG, FEATURE_POSTPONE, FEATURE_WORKERS, FEATURE_KEEP, FEATURE_JOBS)
 """What the broker advertises, at any feature level."""
 
 ATTEMPT_BITS = 32

@@ -15,6 +15,7 @@ from plait.wire.native.requests import (  # noqa: F401 - importing a module regi
     core,
     definitions,
     exchanges,
+    jobs,
     mirrors,
     permissions,
     policies,

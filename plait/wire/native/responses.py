@@ -394,6 +394,8 @@ class Settled:
     count: int
     lost: list[tuple[int, int]]
     """Inclusive offset ranges whose leases had already ended."""
+    cancelled: Sequence[tuple[int, int]] = ()
+    """For "renew", the ranges that a client has cancelled."""
 
 
 @dataclass(slots=True)
@@ -441,7 +443,7 @@ _RESULTS: dict[type[Any], Layout[Any]] = {
         layout("the response to JOIN or HEARTBEAT", Assigned, U63, partitions_by_topic),
         layout("the response to CONSUME", Attached, U63, boolean),
         layout("the response to LAG", Counted, U63),
-        layout("the response to SETTLE", Settled, U63, ranges("first last", I31_MAX)),
+        layout("the response to SETTLE", Settled, U63, *[ranges("first last", I31_MAX)] * 2, optional=1),
     )
 }
 

@@ -39,7 +39,8 @@ from plait.wire.native.fields import (
 TAG = integer(0, U32_MAX)
 POSITIONS = positions(POSITIONS_MAX)
 _SEEN = tuples("partition lease_id offset", POSITIONS_MAX)
-ACTION = choice("ack", "return", "extend", "reject", "release")
+_ACTIONS = ("ack", "return", "extend", "reject", "release")
+ACTION = choice(*_ACTIONS)
 LEASED = ranges("lease_id first_offset last_offset", SETTLE_RANGES_MAX)
 
 
@@ -259,13 +260,16 @@ class Settle(Request):
 
     tag: Annotated[int, TAG]
     partition: Annotated[int, U31]
-    action: Annotated[str, ACTION]
-    """One of "ack", "return" (nack), "release" (nack without counting the delivery), "reject" and "extend"."""
+    action: Annotated[str, choice(*_ACTIONS, "renew", "progress")]
+    """One of "ack", "return" (nack), "release" (nack without counting the delivery), "reject" and "extend".
+
+    "renew" is an "extend" whose response may also list cancelled messages. "progress" reports on a running job.
+    """
     span_ms: Annotated[int, U31]
     """The redelivery delay for "return" and "release", or the lease duration from now for "extend"."""
     ranges: Annotated[Sequence[tuple[int, int, int]], LEASED]
     error: Annotated[str, text(ERROR_BYTES_MAX)] = ""
-    """For "reject", the text to record on the dead letters."""
+    """For "reject", the text to record on the dead letters. For "progress", the report, as JSON."""
 
 
 @request(37, "END_POLL")

@@ -1,0 +1,172 @@
+"""Remembers how jobs ended, and where their results and errors are, until the oldest are forgotten.
+
+Rows are collected in *generations*, which are forgotten whole and oldest first. Only the newest one changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from heapq import merge
+from typing import Any, NamedTuple
+
+from node.state.jobs.rows import ATTEMPTS_MAX, COUNT_MAX, NO_POINTER, Kind, Row, Rows
+from node.structures.ranges import Range, normalize
+from replication.machine.interface import Steps
+
+GENERATION_ROWS_MAX = 8_192
+GENERATION_MS_MAX = 3_600_000
+GENERATION_BYTES_MIN = 16 * 1024
+SIZE_STEPS = 16
+"""A generation has at most about this fraction of the ledger's size, so a size limit forgets little too much."""
+
+
+class Fact(NamedTuple):
+    """A row's contents for one job."""
+
+    kind: Kind
+    pointer: int
+    attempts: int
+    at_ms: int
+
+
+class Generation:
+    __slots__ = ("began_ms", "endings", "latest_ms", "notes", "outcomes", "size_bytes")
+
+    def __init__(self, began_ms: int) -> None:
+        self.began_ms = began_ms
+        self.latest_ms = began_ms
+        self.size_bytes = 0
+        """The estimated size of the records that it keeps in the log."""
+        self.endings = Rows()
+        self.notes = Rows()
+        """The failed attempts and the copies."""
+        self.outcomes = Rows()
+        """The offsets of the records with results and errors. Only `first` and `count` have a meaning."""
+
+    def facts(self, rows: Rows, offset: int) -> list[Fact]:
+        found = []
+        for row in rows.covering(offset):
+            pointer = NO_POINTER if row.pointer == NO_POINTER else row.pointer + offset - row.first
+            found.append(Fact(Kind(row.kind), pointer, row.attempts, self.began_ms + row.elapsed_ms))
+        return found
+
+    def records(self) -> list[Range]:
+        """Return the offsets that it keeps in the log."""
+        return normalize([*self.endings.ranges(), *self.outcomes.ranges()])
+
+    def snapshot(self) -> list[Any]:
+        return [self.began_ms, self.latest_ms, self.size_bytes, *self._packed()]
+
+    def _packed(self) -> list[list[bytes]]:
+        return [rows.packed() for rows in (self.endings, self.notes, self.outcomes)]
+
+    @classmethod
+    def restored(cls, snapshot: Sequence[Any]) -> Generation:
+        began_ms, latest_ms, size_bytes, endings, notes, outcomes = snapshot
+        generation = cls(began_ms)
+        generation.latest_ms = latest_ms
+        generation.size_bytes = size_bytes
+        generation.endings = Rows(endings)
+        generation.notes = Rows(notes)
+        generation.outcomes = Rows(outcomes)
+        return generation
+
+
+class Ledger:
+    __slots__ = ("generations", "size_bytes")
+
+    def __init__(self) -> None:
+        self.generations: list[Generation] = []  # oldest first
+        self.size_bytes = 0
+
+    def add_ending(self, first: int, last: int, fact: Fact, size_bytes: int) -> None:
+        generation = self._newest(fact.at_ms, size_bytes)
+        elapsed_ms = max(0, fact.at_ms - generation.began_ms)
+        for start in range(first, last + 1, COUNT_MAX):
+            count = min(COUNT_MAX, last - start + 1)
+            attempts = min(fact.attempts, ATTEMPTS_MAX)
+            generation.endings.add(Row(start, count, fact.kind, fact.pointer, attempts, elapsed_ms))
+
+    def add_note(self, offset: int, fact: Fact) -> None:
+        generation = self._newest(fact.at_ms, size_bytes=0)
+        elapsed_ms = max(0, fact.at_ms - generation.began_ms)
+        generation.notes.add(Row(offset, 1, fact.kind, fact.pointer, min(fact.attempts, ATTEMPTS_MAX), elapsed_ms))
+
+    def add_outcomes(self, first: int, count: int, size_bytes: int, log_time_ms: int) -> None:
+        self._newest(log_time_ms, size_bytes).outcomes.add(Row(first, count, Kind.DONE, NO_POINTER, 0, 0))
+
+    def ending(self, offset: int) -> Fact | None:
+        for generation in reversed(self.generations):
+            if generation.endings.covering(offset):
+                return generation.facts(generation.endings, offset)[0]
+        return None
+
+    def notes(self, offset: int) -> list[Fact]:
+        """Return a job's failed attempts and copies, oldest first."""
+        found = []
+        for generation in self.generations:
+            if len(generation.notes):
+                found += generation.facts(generation.notes, offset)
+        return found
+
+    def ended(self, offset: int, kinds: Collection[int]) -> Iterator[Range]:
+        """Yield the sorted offsets, from `offset` on, of the jobs that ended in some ways. Add none meanwhile."""
+        return merge(*(generation.endings.ranges(offset, kinds) for generation in self.generations))
+
+    def begin_generation(self, log_time_ms: int) -> None:
+        if self.generations:  # an array that has grown has spare room, and its copy has none
+            self.generations[-1] = Generation.restored(self.generations[-1].snapshot())
+        self.generations.append(Generation(log_time_ms))
+
+    def pop_oldest(self) -> Generation:
+        oldest = self.generations.pop(0)
+        self.size_bytes -= oldest.size_bytes
+        return oldest
+
+    def shift_times(self, shift: Callable[[int], int]) -> None:
+        for at, generation in enumerate(self.generations):
+            latest_ms = shift(generation.latest_ms)
+            if latest_ms != generation.latest_ms:
+                shifted = Generation.restored(generation.snapshot())  # a snapshot in progress has the original
+                shifted.began_ms += latest_ms - generation.latest_ms
+                shifted.latest_ms = latest_ms
+                self.generations[at] = shifted
+
+    def snapshot(self) -> Steps[list[Any]]:
+        """Capture the state now, and encode it in steps."""
+        newest = [generation.snapshot() for generation in self.generations[-1:]]
+        return _snapshot(self.generations[:-1], newest)
+
+    @classmethod
+    def restored(cls, snapshot: Sequence[Any]) -> Steps[Ledger]:
+        ledger = cls()
+        for fields in snapshot:
+            ledger.generations.append(Generation.restored(fields))
+            ledger.size_bytes += ledger.generations[-1].size_bytes
+            yield
+        return ledger
+
+    def _newest(self, log_time_ms: int, size_bytes: int) -> Generation:
+        """Return the generation for a new row, which adds `size_bytes` to it."""
+        if not self.generations or self._is_complete(self.generations[-1], log_time_ms):
+            self.begin_generation(log_time_ms)
+        generation = self.generations[-1]
+        generation.latest_ms = max(generation.latest_ms, log_time_ms)
+        generation.size_bytes += size_bytes
+        self.size_bytes += size_bytes
+        return generation
+
+    def _is_complete(self, generation: Generation, log_time_ms: int) -> bool:
+        return (
+            len(generation.endings) + len(generation.notes) + len(generation.outcomes) >= GENERATION_ROWS_MAX
+            or log_time_ms - generation.began_ms >= GENERATION_MS_MAX
+            or generation.size_bytes >= max(GENERATION_BYTES_MIN, self.size_bytes // SIZE_STEPS)
+        )
+
+
+def _snapshot(older: list[Generation], newest: list[list[Any]]) -> Steps[list[Any]]:
+    encoded = []
+    for generation in older:
+        encoded.append(generation.snapshot())
+        yield
+    return encoded + newest

@@ -1,0 +1,152 @@
+"""Turns a task's arguments and its result into JSON, and back, by the function's annotations.
+
+A job's message is one JSON object, with each argument under its parameter's name.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from types import NoneType, SimpleNamespace
+from typing import Any, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from plait.client.messages.values import check_decodable, decode_json, encode_json
+from plait.client.queues.jobs import parse_id
+from plait.tasks.job import Job
+from plait.tasks.link import Link
+from plait.wire.errors import NotFound, SettingInvalid
+
+_split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_JSON_TYPES = (str, int, float, bool, NoneType)
+
+
+def resolve_annotation(function: Callable[..., Any], annotation: Any, scope: Mapping[str, Any]) -> Any:
+    """Evaluate one of a function's annotations. Raises NameError or AttributeError.
+
+    The others may use names that are imported only for type checking.
+    """
+    inner = inspect.unwrap(function.func if isinstance(function, partial) else function)
+    annotated = SimpleNamespace(__annotations__={"value": annotation})
+    hints = get_type_hints(annotated, getattr(inner, "__globals__", {}), dict(scope), include_extras=True)
+    return hints["value"]
+
+
+class Signature:
+    def __init__(self, name: str, function: Callable[..., Any], scope: Mapping[str, Any]) -> None:
+        """`scope` has the local names that string annotations may use. Raises SettingInvalid."""
+        self._name = name
+        self._signature = inspect.signature(function)
+        self._types: dict[str, Any] = {}
+        self._job_results: dict[str, Any] = {}
+        """For each parameter that takes a list of jobs, the type of their results."""
+        for parameter in self._signature.parameters.values():
+            self._add_parameter(parameter, self._resolve(function, parameter.annotation, scope, parameter.name))
+        self.result_type = self._resolve(function, self._signature.return_annotation, scope, "return")
+        self._check_decodable(self.result_type, "its result")
+
+    @property
+    def takes_jobs_first(self) -> bool:
+        return next(iter(self._signature.parameters), None) in self._job_results
+
+    def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Raises TypeError or ValueError for arguments that the task could not be called with."""
+        try:
+            arguments = self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise TypeError(f"{self._name}(): {error}") from None
+        return msgspec.json.encode({name: self._encode_one(name, value) for name, value in arguments.items()})
+
+    def decode(self, data: bytes, link: Link) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the positional and the keyword arguments. Raises ValueError if they do not fit."""
+        try:
+            encoded = _split(data)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise ValueError(f"the message is not a JSON object: {error}") from None
+        for name, parameter in self._signature.parameters.items():
+            if name not in encoded and parameter.default is parameter.empty:
+                raise ValueError(f"the argument {name!r} is missing")
+        bound = self._signature.bind_partial()
+        for name, raw in encoded.items():
+            bound.arguments[name] = self._decode_one(name, bytes(raw), link)
+        bound.apply_defaults()
+        return bound.args, bound.kwargs
+
+    def _encode_one(self, name: str, value: Any) -> msgspec.Raw:
+        wanted = self._types[name]
+        try:
+            if name in self._job_results:
+                value = _ids_of(value)
+            elif wanted is Any:
+                _check_plain(value)
+            data = encode_json(value)
+            decode_json(data, wanted)
+        except (TypeError, ValueError) as error:
+            cause = error.__cause__ if isinstance(error.__cause__, ValueError | msgspec.DecodeError) else error
+            raise TypeError(f"{self._name}(): the argument {name!r} is invalid: {cause}") from error
+        return msgspec.Raw(data)
+
+    def _decode_one(self, name: str, data: bytes, link: Link) -> Any:
+        if name not in self._types:
+            raise ValueError(f"{self._name} has no parameter {name!r:.100}")
+        try:
+            value = decode_json(data, self._types[name])
+            if name in self._job_results:
+                return [Job(link, parse_id(job_id), None, self._job_results[name]) for job_id in value]
+        except (ValueError, NotFound) as error:
+            raise ValueError(f"the argument {name!r} is invalid: {error.__cause__ or error}") from error
+        return value
+
+    def _add_parameter(self, parameter: inspect.Parameter, wanted: Any) -> None:
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            raise SettingInvalid(
+                f"Task {self._name} cannot take {parameter}, because each argument is sent under its parameter's "
+                "name. Take a list or a dict instead."
+            )
+        item, *_ = get_args(wanted) or (None,)
+        if get_origin(wanted) in (list, Sequence) and (get_origin(item) or item) is Job:
+            (self._job_results[parameter.name],) = get_args(item) or (Any,)
+            wanted = list[str]
+        elif getattr(wanted, "__module__", "").startswith("plait."):
+            raise SettingInvalid(
+                f"Task {self._name} cannot take {parameter.name!r} as {wanted.__name__}, because its caller "
+                "passes all its arguments. Call plait.current_attempt() in it, or enqueue a job's id."
+            )
+        self._check_decodable(wanted, repr(parameter.name))
+        self._types[parameter.name] = wanted
+
+    def _resolve(self, function: Callable[..., Any], annotation: Any, scope: Mapping[str, Any], name: str) -> Any:
+        if annotation is inspect.Parameter.empty:
+            return Any
+        try:
+            return resolve_annotation(function, annotation, scope)
+        except (NameError, AttributeError) as error:
+            raise SettingInvalid(
+                f"Cannot resolve the annotation of {name!r} in task {self._name}: {error}. Import the type at run "
+                "time, outside `if TYPE_CHECKING`."
+            ) from None
+
+    def _check_decodable(self, wanted: Any, what: str) -> None:
+        try:
+            check_decodable(wanted)
+        except TypeError as error:
+            raise SettingInvalid(f"Task {self._name} cannot send {what} as JSON: {error}") from None
+
+
+def _ids_of(jobs: Any) -> list[str]:
+    if not isinstance(jobs, list | tuple) or not all(isinstance(job, Job) for job in jobs):
+        raise TypeError("it must be a list of jobs")
+    return [job.id for job in jobs]
+
+
+def _check_plain(value: Any) -> None:
+    """Without an annotation, a value such as a datetime would arrive as text."""
+    if isinstance(value, dict) and all(isinstance(key, str) for key in value):
+        value = list(value.values())
+    if isinstance(value, list | tuple):
+        for item in value:
+            _check_plain(item)
+    elif not isinstance(value, _JSON_TYPES):
+        raise TypeError(f"a {type(value).__name__} would not arrive as one; annotate the parameter with its type")
