@@ -103,6 +103,7 @@ from node.routing.rpc_client import RpcClient
 from node.routing.rpc_server import RpcServer
 from node.rpc.jobs import AwaitJobsRpc
 from node.rpc.partition import FindOffsetRpc, IdempotentCommandRpc, ReleaseLeasesRpc, ServeReadersRpc
+from node.rpc.rate_limits import BorrowPermitsRpc
 from node.rpc.transactions import TransactionMarkerRpc
 from node.slow_hosts.monitor import SlowHosts
 from node.state.forward_dedup import incarnation_of
@@ -869,6 +870,7 @@ class Node:
             submit_to_leader=lambda group, command: self.rpc.call(group, IdempotentCommandRpc(command)),
             leader_end_offset=lambda group: self.rpc.call(group, FindOffsetRpc("end")),
             await_jobs=lambda group, ranges: self.rpc.call(group, AwaitJobsRpc(ranges)),
+            request_permits=lambda group, request: self.rpc.call(group, BorrowPermitsRpc(request)),
             find_unread=lambda topic: find_unread(self.rpc, self.metadata.catalogue, topic),
             may_serve_readers=lambda group: self.rpc.call(group, ServeReadersRpc(self.node_id)),
             is_healthy=self._leader_balancer.is_healthy,

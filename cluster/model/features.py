@@ -32,6 +32,7 @@ Levels 5 to 10 are those of the releases (docs/operations/upgrades.md). A level 
     - Leases: a release with a delay. Keeping them across connections: Blame.MOVING and the partition command 390.
     - Jobs: the attribute `job`, the entry flag HAS_OUTCOMES, the partition commands 400 to 405, a redrive of one
       offset, and a queue's `keep_jobs_ms` and `keep_jobs_bytes`.
+    - Rate limits: fractions, limits per key and of subscriptions, and one for all partitions (BorrowPermitsRpc).
 """
 FLOOR = 10
 """The level of the last release. Below it, a node runs only the catalogue, and serves no client."""

@@ -10,19 +10,26 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Literal
 
-from cluster.model.features import LEVEL_5, LEVEL_7, LEVEL_9
+from cluster.model.features import LEVEL_5, LEVEL_7, LEVEL_9, LEVEL_11
 from cluster.model.level_rules import PLAIN, OneOf, Record, Rule
 from cluster.model.names import NAME_LEVEL
-from cluster.model.topic_settings import FAIR_BY_VALUES, Check, IntegerCheck, check_fair_by, check_optional_queue
+from cluster.model.topic_settings import (
+    FAIR_BY_VALUES,
+    Check,
+    IntegerCheck,
+    check_fair_by,
+    check_optional_queue,
+    check_rate,
+)
 from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
-from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX
+from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, RATE_LIMITS
 
 Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
 _CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
-CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased", "paused", "fair_by")
+CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased", "paused", "fair_by", *RATE_LIMITS)
 READ_UNCOMMITTED = "read_uncommitted"
 READ_COMMITTED = "read_committed"
 ISOLATION_LEVELS = (READ_UNCOMMITTED, READ_COMMITTED)
@@ -85,6 +92,10 @@ class SubscriptionSettings:
     """A paused subscription keeps its backlog but delivers nothing."""
     fair_by: str | None = _setting(None, check_fair_by, LEVEL_9, values=FAIR_BY_VALUES)
     """Where a message names its tenant: "key" or "header:NAME". Tenants then take turns."""
+    max_deliver_records_per_s: float | None = _setting(None, check_rate, LEVEL_11)
+    """Delivery rate limit for all partitions and consumers together. It can be below 1."""
+    max_deliver_records_per_key_per_s: float | None = _setting(None, check_rate, LEVEL_11)
+    """Delivery rate limit for each message key, or for each tenant if `fair_by` is set."""
 
 
 _CHECKS: dict[str, Check] = {setting.name: setting.metadata["check"] for setting in fields(SubscriptionSettings)}

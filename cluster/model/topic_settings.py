@@ -33,7 +33,7 @@ from cluster.model.rules import NO_RULES, Rules, queue_rules, topic_rules
 from plait.wire.errors import NameInvalid, SettingInvalid
 from plait.wire.headers.delivery import PRIORITY_MAX
 from plait.wire.names import NAME_BYTES_MAX
-from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, RECORD_BYTES_MAX
+from plait.wire.setting_limits import DELIVERIES_MAX, QUANTITY_MAX, RATE_MIN_PER_S, RECORD_BYTES_MAX
 from plait.wire.setting_limits import PARTITIONS_MAX as PARTITIONS_MAX
 from plait.wire.setting_limits import REPLICAS_MAX as REPLICAS_MAX
 from plait.wire.tenants import FAIR_BY_FORMS, is_valid_fair_by
@@ -181,6 +181,25 @@ def _has_unknown_character(value: object) -> bool:
 
 FAIR_BY_VALUES = When("with a character that the node's Python does not know", _has_unknown_character, LEVEL_10)
 """Replay only: the logs of 0.4.0 may hold such a header name, which that release refused."""
+
+
+def check_rate(name: str, value: Any) -> Any:
+    if value is None:
+        return None
+    if type(value) not in (int, float) or not RATE_MIN_PER_S <= value <= QUANTITY_MAX:
+        raise SettingInvalid(
+            f"setting {name} must be a number of records per second between {RATE_MIN_PER_S:f} and "
+            f"{QUANTITY_MAX:,}, such as 20 or 0.5, not {value!r:.100}"
+        )
+    return int(value) if value == int(value) else value
+
+
+FRACTIONAL_RATES = When("with a decimal point", lambda value: type(value) is float, LEVEL_11)
+
+
+def rate_interval_ns(rate_per_s: float | None) -> int:
+    """Return the time between deliveries under a rate limit, or 0 without one."""
+    return 0 if rate_per_s is None else max(1, int(1e9 / rate_per_s))
 
 
 def check_rack(name: str, value: Any) -> Any:
@@ -357,8 +376,12 @@ class QueueSettings(_WithRules):
     """Publish rate limit per partition."""
     max_publish_records_per_s: int | None = _limit(None, 1, QUANTITY_MAX, "records per second", FIRST_FEATURE)
     """Publish rate limit per partition."""
-    max_deliver_records_per_s: int | None = _limit(None, 1, QUANTITY_MAX, "records per second", LEVEL_5)
-    """Delivery rate limit per partition, shared by all consumers."""
+    max_deliver_records_per_s: float | None = _setting(
+        None, check_rate, LEVEL_5, policy="lower", values=FRACTIONAL_RATES
+    )
+    """Delivery rate limit for all partitions and consumers together. It can be below 1."""
+    max_deliver_records_per_key_per_s: float | None = _setting(None, check_rate, LEVEL_11, policy="lower")
+    """Delivery rate limit for each message key, or for each tenant if `fair_by` is set."""
     paused: bool = _setting(False, check_boolean, LEVEL_5)
     """A paused queue accepts publishes but delivers nothing."""
     single_active_consumer: bool = _setting(False, check_boolean, LEVEL_5)

@@ -214,7 +214,7 @@ def combine(policy: Policy | None, operator: Policy | None) -> AppliedPolicies:
     ordinary = policy.definition if policy else {}
     imposed = {}  # the operator policy's values that take effect
     for key, value in operator.definition.items():
-        is_limit = isinstance(value, int | None) and key not in IMPORTED_KEYS
+        is_limit = isinstance(value, int | float | None) and key not in IMPORTED_KEYS
         if is_limit and key in ordinary:
             stricter_value = _stricter(key, value, ordinary[key])
             if stricter_value != value:

@@ -157,6 +157,11 @@ class DeliveryRules(NamedTuple):
     """Which requeues are delayed: "all", "failed" or "returned". The next two fields bound the delay."""
     retry_min_ms: Annotated[int, Since(9, is_parameter=True)] = 0
     retry_max_ms: Annotated[int, Since(9, is_parameter=True)] = 0
+    interval_ns: Annotated[int, Since(11)] = 0
+    """The time between deliveries under a subscription's rate limit. A queue's leader reads its settings instead.
+    """
+    key_interval_ns: Annotated[int, Since(11)] = 0
+    """The same for the limit per key."""
 
     def retry_delay_ms(self, state: RecordState, *, has_failed: bool) -> int:
         """Return how long a requeued record waits. The delay grows with each delivery that is not excused."""

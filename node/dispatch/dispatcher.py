@@ -158,6 +158,7 @@ class Dispatcher:
         self._in_flight: dict[Reservation, None] = {}  # reservations that have neither been leased nor failed
         self._ranges_left = ENTRY_RANGES_MAX  # the work budget: how many more offset ranges this turn may lease
         self._room = 0  # how many more records the rate limit allows the current subscription in this turn
+        self._has_rate_limit = False
         self._last_attach_ms = 0
         self._timed_out: dict[str, Consumer] = {}  # by id, the consumers yet to be told of a lease timeout
         self.watched: dict[str, Consumer] = {}
@@ -350,11 +351,17 @@ class Dispatcher:
         return self._ranges_left <= 0
 
     def choose(
-        self, proposed_next: int, mean_record_bytes: int, room: int = UNLIMITED_RECORDS, *, single: bool = False
+        self,
+        proposed_next: int,
+        mean_record_bytes: int,
+        rooms: Mapping[str, int] | None = None,
+        *,
+        single: bool = False,
     ) -> list[Reservation]:
         """Assign records below `proposed_next`, which may be uncommitted, to consumers with credit.
 
-        Each subscription gets at most `room` records. With `single`, only its active consumer gets any.
+        `rooms` has the most records for each subscription with a rate limit. With `single`, only the active
+        consumer gets any.
         """
         reservations: list[Reservation] = []
         self._ranges_left = ENTRY_RANGES_MAX
@@ -366,7 +373,8 @@ class Dispatcher:
         if self._is_waiting_for_disk:
             return reservations
         self.large = self.allows_large_windows()
-        for pool in self._pools.values():
+        for name, pool in self._pools.items():
+            room = UNLIMITED_RECORDS if rooms is None else rooms.get(name, UNLIMITED_RECORDS)
             was_limited = pool.selector.is_limited
             pool.selector.large = self.large
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
@@ -378,6 +386,7 @@ class Dispatcher:
                 self.retry_ms = self.now_ms + TENANTS_RETRY_MS
             elif available > 0:
                 self._room = room
+                self._has_rate_limit = room != UNLIMITED_RECORDS
                 consumers = pool.active() if single else pool.consumers.values()
                 left = self._choose_in_pool(
                     pool, consumers, proposed_next, reservation_max, available, reservations
@@ -646,7 +655,9 @@ class Dispatcher:
                 return self._select_fitting(pool, consumer, limit, proposed_next)
             return self._shrink(pool, consumer, pool.selector.choose(limit, proposed_next, self._ranges_left))
         rules = pool.shared.rules
-        may_exceed_limit = consumer.whole_batches and not rules.max_leased and not rules.fair_by
+        may_exceed_limit = consumer.whole_batches and not (
+            rules.max_leased or rules.fair_by or self._has_rate_limit
+        )
         if may_exceed_limit and not pool.shared.window.ready.count:  # only new records are left
             first = pool.selector.first_new()
             last_of_batch = self._source.end_of(first + limit - 1)

@@ -70,6 +70,9 @@ class LeaseSelector:
         # Never-delivered records can be selected only as far as the window has room for them.
         fresh = min(undelivered, self._capacity()) if undelivered > 0 else 0
         self.is_limited = undelivered > 0 and not fresh
+        fair = shared.fair
+        if fair is not None and fair.permits is not None and self._is_fair and not fair.permits.count:
+            return 0
         return self._within_rules(shared.window.ready.count + fresh)
 
     def choose(
@@ -113,14 +116,16 @@ class LeaseSelector:
         return shared.window.next_suspect(limit, ENTRY_RANGES_MAX)
 
     def _next_priority(self, limit: int, end: int) -> _Next:
-        """Decide which priority to select from. It is the highest, except in an AMQP quorum queue.
+        """Decide which priority to select from. It is the highest that a limit per key allows.
 
-        Such a queue gives its oldest record a turn now and then, unless it has the setting `strict_priorities`.
+        An AMQP quorum queue gives its oldest record a turn now and then, unless it has `strict_priorities`.
         Records stored under that setting have priorities from STRICT_LOWEST_LEVEL up.
         """
         shared = self._shared
         ready = shared.window.ready
         highest, _ = next(ready.levels())
+        if self._is_fair and shared.fair is not None and shared.fair.permits is not None:
+            return _Next(shared.fair.permitted_priority() or 0, limit, end)
         # `selected` counts the records that were selected so far. It is None except in a quorum queue.
         if shared.selected is None:
             return _Next(highest, limit, end)
@@ -208,6 +213,7 @@ class LeaseSelector:
     def choose_groups(self, limit: int, next_offset: int, ranges_max: int, now_ms: int) -> list[Range]:
         """Like `choose`, but take as many records of one message group as possible before the next group."""
         window = self._shared.window
+        fair = self._shared.fair
         limit = min(limit, ranges_max)
         offsets: list[int] = []
         while len(offsets) < limit:
@@ -216,6 +222,8 @@ class LeaseSelector:
                 break
             head, _ = chosen[0]
             offsets.append(head)
+            if fair is not None and fair.permits is not None:  # each record needs a permit of its own key
+                continue
             # Add the records that follow the head in its message group.
             for offset in islice(window.followers(now_ms, head), limit - len(offsets)):
                 window.reserved.add(offset, offset)

@@ -117,7 +117,7 @@ class Partition(Actor):
         self.dispatcher.on_caught_up = self._poll
         self.dispatcher.allows_large_windows = context.allows_large_windows
         self.dispatcher.on_window_full = context.count_full_window
-        self.policy = DeliveryPolicy(topic.settings, context.clock)
+        self.policy = DeliveryPolicy(topic.settings)
         self._settings_barrier = SettingsBarrier(context, self.state)
         self.lifecycle = QueueLifecycle(topic, number, self.state, context, self.schedule_turn, self.dispatcher)
         post = self._post_always

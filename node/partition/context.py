@@ -21,6 +21,7 @@ from node.delivery.inflight_window import WINDOW_LIMIT
 from node.partition.counters import TrafficCounters
 from node.partition.discard_log import DiscardLog
 from node.partition.mailbox import Published
+from node.partition.rate_limits.buckets import Grant, PermitRequest
 from node.raft_groups.leader_hints import LeaderHints
 from node.raft_groups.leader_moves import MoveLeader, move_unrecorded
 from node.records.archive_cache import ArchiveCache
@@ -120,6 +121,10 @@ class PartitionContext:
         Unavailable("there are no other partitions")
     )
     """Waits a while for jobs of a Raft group to end, and returns the ranges that still have unfinished ones."""
+    request_permits: Callable[[int, PermitRequest], Promise[dict[bytes, Grant]]] = lambda group, request: rejected(
+        Unavailable("there are no other partitions")
+    )
+    """Asks the leader of a Raft group for permits under a delivery rate limit."""
     find_unread: Callable[[Topic], Promise[int | None]] = lambda topic: resolved(None)
     """Requests the lowest offset of a stream that a group or subscription with committed offsets still needs."""
     on_leadership: Callable[[Group, bool], None] = lambda group, leads: None

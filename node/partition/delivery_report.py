@@ -145,7 +145,8 @@ def _diagnose(partition: Partition, name: str, report: DeliveryReport, since_set
     archive_problem = dispatcher.archive_problem(name)
     if has_ready and archive_problem:
         return f"archive_unreadable {archive_problem}"
-    if has_ready and partition.policy.next_ns is not None:  # set while the rate limit blocks delivery
+    limiter = partition.policy.limiter
+    if has_ready and limiter is not None and limiter.is_exhausted(name):
         return "rate_limited"
     lease_age_ms = _oldest_lease_age_ms(window, now_ms)
     last_assigned_ms, _ = dispatcher.activity(name)

@@ -39,14 +39,22 @@ class StreamPoll(Struct, frozen=True, array_like=True):
     polled_ms: int
 
 
+class SavedBuckets(Struct, frozen=True, array_like=True):
+    """The token buckets of a delivery rate limit."""
+
+    subscription: str
+    is_per_key: bool
+    ages_ns: dict[bytes, int]
+    """By key, how long ago its bucket was empty."""
+
+
 class PartitionNote(Struct, omit_defaults=True):
     """What only a partition's leader knows. A reader ignores the fields that it does not know."""
 
     consumers: list[str] = field(default_factory=list)
     receive_attempts: dict[str, int] = field(default_factory=dict)
     """By receive request, the first attempt that has not been cancelled or replaced."""
-    delivery_allowance: int | None = None
-    """How many records the delivery rate limit allows now."""
+    rate_buckets: list[SavedBuckets] = field(default_factory=list)
     stream_polls: list[StreamPoll] = field(default_factory=list)
     stream_duplicates: int = 0
     queue_times: QueueTimes | None = None

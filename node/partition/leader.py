@@ -88,6 +88,7 @@ class LeaderReplica(Protocol):
     """The parts of `Partition` that `PartitionLeader` uses. Unlike the leader object, they outlive a Raft term."""
 
     name: str
+    number: int
     topic: Topic
     group: Group
     log: GroupLog
@@ -205,6 +206,7 @@ class PartitionLeader:
         self._lifecycle.set_term(self._term, self._publishes.log_time_ms, alone=self._context.alone())
         self._lifecycle.poll()
         self._expiry.release_dead_nodes()
+        self._policy.update_rate_limits(replica, self._context)
         if note is None:
             self._expiry.release_share_owners()
         else:
@@ -220,6 +222,7 @@ class PartitionLeader:
         """Fail every pending request, detach all consumers and tell the background tasks to stop."""
         self._stopped = True
         self._policy.awaits_priorities = False
+        self._policy.limiter = None
         self._publishes.reset(error, now_ns)
         self.proposals.fail(error)
         if self._held is not None:
@@ -258,10 +261,12 @@ class PartitionLeader:
         """
         if self.tenant_scans is None:
             replica = self._replica
+            log = self._dispatcher.tiered or replica.log
             self.tenant_scans = TenantScans(
-                self._state, replica.log, self._dispatcher.read_cost_us, self._context, replica.schedule_turn
+                self._state, log, self._dispatcher.read_cost_us, self._context, replica.schedule_turn
             )
         self.tenant_scans.poll()
+        self._policy.update_rate_limits(self._replica, self._context)
         self._state.may_be_fair = bool(self.tenant_scans.by_subscription)
         if not self._state.may_be_fair:
             self.tenant_scans = None
@@ -409,6 +414,7 @@ class PartitionLeader:
                 self._orphans.on_peer_down(self._publishes.log_time_ms)
             case SettingsChanged():
                 self._configure()
+                self._policy.update_rate_limits(self._replica, self._context)
                 self._retention.next_trim_ns = now_ns
                 self.proposals.add_all(self._lifecycle.registration_commands(self._dispatcher.ids()))
             case SubscriptionsChanged():
@@ -557,11 +563,11 @@ class PartitionLeader:
         if self._held is not None:
             note.consumers += sorted(self._held.missing)
         note.save_stream(self._state)
+        note.rate_buckets = [] if self._policy.limiter is None else self._policy.limiter.saved_buckets()
         is_recently_used_queue = self._state.is_queue and not self._replica.group.quiesced
         if note == PartitionNote() and not is_recently_used_queue and not self._expiry.share_owners():
             return None
         note.receive_attempts = {} if self._receives is None else self._receives.attempts
-        note.delivery_allowance = self._policy.rate_allowance()
         note.queue_times = self._lifecycle.times()
         return note
 
@@ -573,7 +579,8 @@ class PartitionLeader:
 
     def _take_over(self, note: PartitionNote, now_ns: int) -> None:
         note.restore_stream(self._state)
-        self._policy.lower_allowance(note.delivery_allowance)
+        if self._policy.limiter is not None:
+            self._policy.limiter.continue_from(note.rate_buckets)
         if note.receive_attempts:
             self._receive_handler().attempts = note.receive_attempts
         reachable = [name for name in note.consumers if self._context.is_up(connection_of(name)[0])]
@@ -836,8 +843,7 @@ class PartitionLeader:
         deadlines_ns = [
             self._replica.admission.next_deadline_ns(),
             self._ack_delay.due_ns,
-            # `next_ns` is when the delivery rate limit allows more. It matters only if there are consumers.
-            self._policy.next_ns if self._policy.next_ns is not None and self._dispatcher else None,
+            None if self._policy.limiter is None else self._policy.limiter.next_ns(),
         ]
         deadlines_ms = [
             self._dispatcher.soft.due_ms,

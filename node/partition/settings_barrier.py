@@ -26,7 +26,7 @@ from node.raft_groups.controlled_shutdown import choose_successor
 from node.state.commands import dead_letters, queues
 from node.state.dead_letter_outbox import VIA_EXCHANGE
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from plait.wire.tenants import BY_SQS_GROUP, SQS_FIFO_SUFFIX
+from plait.wire.tenants import BY_KEY, BY_SQS_GROUP, SQS_FIFO_SUFFIX
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange
 
@@ -138,6 +138,8 @@ def _default_fair_by(topic: Topic, state: PartitionState, has_sqs_groups: bool) 
     queue becomes fair only with its first MessageGroupId, and stays so. That is because the leader of a fair queue
     must read the backlog to find the tenants.
     """
+    if isinstance(topic.settings, QueueSettings) and topic.settings.max_deliver_records_per_key_per_s:
+        return BY_KEY
     if topic.name.endswith(SQS_FIFO_SUFFIX):
         return ""
     is_fair_already = state.shared[QUEUE_SUBSCRIPTION].rules.fair_by == BY_SQS_GROUP

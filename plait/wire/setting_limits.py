@@ -9,3 +9,7 @@ REPLICAS_MAX = 7
 """Maximum replication factor. Must not exceed the placement package's `INITIAL_REPLICAS_MAX`."""
 PARTITIONS_MAX = 4_096
 """Maximum partitions per topic or queue. Each is a Raft group, and a node opens those of a new topic together."""
+RATE_LIMITS = ("max_deliver_records_per_s", "max_deliver_records_per_key_per_s")
+"""The settings of a queue or shared subscription that limit its deliveries, and can be fractions."""
+RATE_MIN_PER_S = 0.000001
+"""The lowest delivery rate limit, which is one message in 11.6 days."""

@@ -17,6 +17,8 @@ GIVEN = PREFIX + "given"
 """The names of the settings that other programs have given, separated by spaces. Each is applied only once."""
 DEAD_LETTER_PREFIX = PREFIX + "dead_letter."
 """On a topic, before a subscription's name: the dead-letter queue that the code of its worker names."""
+RATE_LIMITS_PREFIX = PREFIX + "rate_limits."
+"""On a topic, before a subscription's name: the rate limits in the code of its worker, as JSON."""
 
 DEFAULTS: Mapping[str, Any] = {
     "partitions": 1,
@@ -40,10 +42,10 @@ DEFAULTS: Mapping[str, Any] = {
 """The defaults of the settings of queues and topics, other than None. No request tells them to a client."""
 
 
-def declared_by_worker(attributes: Mapping[str, Any] | None) -> dict[str, Any] | None:
+def declared_by_worker(attributes: Mapping[str, Any] | None, name: str = DECLARED) -> dict[str, Any] | None:
     """Return the settings that a worker last declared, or None if none has. Any client can store any attribute."""
     try:
-        declared = json.loads((attributes or {})[DECLARED])
+        declared = json.loads((attributes or {})[name])
     except (KeyError, TypeError, ValueError, RecursionError):
         return None
     return declared if isinstance(declared, dict) else None

@@ -31,10 +31,10 @@ from plait.worker.hooks import Hook
 from plait.worker.logs import log_to_stderr, logger
 from plait.worker.options import (
     ATTEMPTS_MAX,
-    HandlerOptions,
     JobOptions,
     Policy,
     QueueOptions,
+    SubscriptionOptions,
     check_count,
     check_seconds,
     policy_of,
@@ -163,6 +163,8 @@ class Worker:
           given a number of processes.
         - `decode_grace_s`: how long JSON that does not fit the annotation awaits a newer worker; 600 by default.
         - `dead_letter`: the dead-letter queue; "NAME.dead" if the queue has none.
+        - `max_deliver_records_per_s`, `max_deliver_records_per_key_per_s`: rate limits for all workers together,
+          which can be below 1; none by default.
 
         The other options are the queue's settings. Raises SettingInvalid.
         """
@@ -178,7 +180,7 @@ class Worker:
         *,
         from_: Position = "beginning",
         filter: Filter | None = None,
-        **options: Unpack[HandlerOptions],
+        **options: Unpack[SubscriptionOptions],
     ) -> Callable[[F], F]:
         """Register the decorated function as the handler of a topic's shared subscription `name`.
 
@@ -186,8 +188,9 @@ class Worker:
         `queue` for the handler and its limits, and `Topic.subscribe` for `from_` and `filter`.
         """
         _check_names(topic, name)
-        policy = policy_of(options, HandlerOptions)
-        source = SubscriptionSource(topic, name, _dead_letter_name(options, f"{topic}.{name}"), from_, filter)
+        policy = policy_of(options, SubscriptionOptions)
+        dead_letter = _dead_letter_name(options, f"{topic}.{name}")
+        source = SubscriptionSource(topic, name, dead_letter, from_, filter, queue_settings(options))
         return self._decorator(source, policy)
 
     def cron(

@@ -6,12 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from difflib import get_close_matches
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict, cast
 
 from plait.client.runtime.durations import Duration, seconds
 from plait.client.settings import Named
 from plait.wire.errors import SettingInvalid
 from plait.wire.native.fields import I31_MAX
+from plait.wire.setting_limits import QUANTITY_MAX, RATE_LIMITS, RATE_MIN_PER_S
 
 ATTEMPTS_MAX = 1_000
 CONCURRENCY_MAX = 10_000
@@ -37,7 +38,14 @@ class HandlerOptions(JobOptions, total=False):
     decode_grace_s: Duration
 
 
-class QueueOptions(HandlerOptions, total=False):
+class SubscriptionOptions(HandlerOptions, total=False):
+    """Adds the settings that a shared subscription has in common with a queue."""
+
+    max_deliver_records_per_s: float | None
+    max_deliver_records_per_key_per_s: float | None
+
+
+class QueueOptions(SubscriptionOptions, total=False):
     """Adds the settings of a queue."""
 
     partitions: int
@@ -58,7 +66,6 @@ class QueueOptions(HandlerOptions, total=False):
     dedup_window_ms: _Milliseconds
     max_publish_bytes_per_s: int | None
     max_publish_records_per_s: int | None
-    max_deliver_records_per_s: int | None
     paused: bool
     single_active_consumer: bool
     auto_delete: bool
@@ -122,6 +129,8 @@ def policy_of(options: Mapping[str, Any], known: Any) -> Policy:
         values["timeout_s"] = check_seconds("timeout_s", options["timeout_s"])
         if not values["timeout_s"]:
             raise SettingInvalid("timeout_s must be above 0 seconds. For no time limit, pass None.")
+    for name in RATE_LIMITS:
+        _check_rate(name, options.get(name))
     if options.get("pool") not in (None, "threads", "processes"):
         raise SettingInvalid(f'pool must be "threads" or "processes", got {options["pool"]!r}.')
     return Policy(**values, pool=options.get("pool"))
@@ -142,6 +151,13 @@ def check_seconds(name: str, duration: Duration) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= SECONDS_MAX:
         raise SettingInvalid(f"{name} must be a number of seconds from 0 to {SECONDS_MAX:,}, got {duration!r}.")
     return value
+
+
+def _check_rate(name: str, rate: object) -> None:
+    """The broker checks this too, but a worker would log its refusal and run without the limit."""
+    is_number = isinstance(rate, int | float) and not isinstance(rate, bool)
+    if rate is not None and not (is_number and RATE_MIN_PER_S <= cast(float, rate) <= QUANTITY_MAX):
+        raise SettingInvalid(f"{name} must be a number of jobs per second, such as 20 or 0.5, got {rate!r}.")
 
 
 def _advice(name: str, known: list[str]) -> str:

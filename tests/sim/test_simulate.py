@@ -39,6 +39,7 @@ would_vote = elections._would_vote
         pytest.param("tiering", [1], marks=pytest.mark.verify),
         pytest.param("zones", [0, 1, 3, 4], marks=pytest.mark.verify),
         pytest.param("fairness", [0, 1, 2], marks=pytest.mark.verify),
+        pytest.param("rates", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("credit", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("groups", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("gateways", [0, 1, 2, 3, 28, 46], marks=pytest.mark.verify),

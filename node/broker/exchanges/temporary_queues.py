@@ -258,4 +258,5 @@ def _delays_deliveries(settings: Settings) -> bool:
     """Return whether a queue's settings delay deliveries. An administrator can change a temporary queue too."""
     if not isinstance(settings, QueueSettings):
         return True
-    return bool(settings.paused or settings.delay_ms or settings.max_deliver_records_per_s)
+    has_rate_limit = settings.max_deliver_records_per_s or settings.max_deliver_records_per_key_per_s
+    return bool(settings.paused or settings.delay_ms or has_rate_limit)

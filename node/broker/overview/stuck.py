@@ -170,8 +170,8 @@ _REASONS = (
     ),
     Stuck(
         "rate_limited",
-        "Rate limited: deliveries have reached the queue's limit.",
-        "Raise the max_deliver_records_per_s setting.",
+        "Rate limited: deliveries have reached their limit.",
+        "Raise the setting max_deliver_records_per_s or max_deliver_records_per_key_per_s.",
         "info",
     ),
     Stuck(

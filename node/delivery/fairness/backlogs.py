@@ -48,6 +48,15 @@ class TenantBacklogs:
     def tenant_count(self) -> int:
         return sum([len(rotation.tenants) for rotation in self.rotations.values()])
 
+    def count(self, name: bytes) -> int:
+        """Return an upper bound on a tenant's listed records that are available."""
+        tenants = [rotation.tenants.get(name) for rotation in self.rotations.values()]
+        return sum([tenant.offsets.count for tenant in tenants if tenant is not None])
+
+    def unpark(self, name: bytes) -> None:
+        for rotation in self.rotations.values():
+            rotation.unpark(name)
+
     def add(self, starts: Sequence[TenantStart], end: int) -> None:
         """Add the tenants of the records below `end` to the index. Records that it already has are ignored."""
         if end > self.index.end:

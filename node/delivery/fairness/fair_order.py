@@ -9,6 +9,8 @@ Within a priority, the tenants take turns, and each gets its own oldest records.
   charged to the "overtaking budget" (overtaking.py). While that budget is used up, the turns pause and delivery is
   by age. A tenant that gets records in that way has had its turn.
 
+Under a rate limit per key, a tenant needs a permit for each record, and nothing is delivered by age.
+
 Other terms:
 
 - A "selection" chooses the records of one lease, which is one batch for one consumer.
@@ -19,8 +21,9 @@ Other terms:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from msgspec import Struct, field
 
@@ -49,6 +52,15 @@ REPORT_TENANTS_MAX = 1_000
 
 Admit = Callable[[int, int], int]
 """Returns how many of the records (first, last) fit into a consumer's batch."""
+
+
+class KeyPermits(Protocol):
+    """A partition's permits under a rate limit per key (node/partition/rate_limits/)."""
+
+    count: int
+
+    def of(self, key: bytes) -> int: ...
+    def want(self, key: bytes) -> None: ...
 
 
 class TenantLoad(NamedTuple):
@@ -111,6 +123,44 @@ class FairOrder:
         """
         self._report: list[TenantLoad] = []
         self._report_until_ms = 0
+        self.permits: KeyPermits | None = None
+        self.selected: Counter[bytes] = Counter()
+        """By tenant, the records selected in this turn of the leader, which uses up their permits afterwards."""
+
+    def set_permits(self, permits: KeyPermits | None) -> None:
+        if permits is not self.permits:
+            self.permits = permits
+            for rotation in self.backlogs.rotations.values():
+                for name in rotation.tenants:
+                    rotation.unpark(name)
+
+    def permitted_priority(self) -> int | None:
+        """Return the highest priority whose next tenant has a permit, and park the tenants before that one."""
+        self.backlogs.list_some()
+        for priority, rotation in sorted(self.backlogs.rotations.items(), reverse=True):
+            selection = Selection(priority, records_left=1, end=self.backlogs.index.end, ranges_left=1)
+            while rotation.in_line and selection.steps_left > 0:
+                selection.steps_left -= 1
+                tenant = rotation.current()
+                self._head(tenant, selection)  # drops its stale offsets
+                if not tenant.offsets:
+                    rotation.remove_current()
+                elif not self._park_without_permit(tenant, rotation):
+                    return priority
+        return None
+
+    def has_unexamined(self, next_offset: int) -> bool:
+        """Return whether any record below `next_offset` may belong to a tenant that is not parked."""
+        backlogs = self.backlogs
+        is_reading = backlogs.index.end < min(next_offset, self._window.filtered_until) or bool(backlogs.unlisted)
+        return is_reading or any(rotation.in_line for rotation in backlogs.rotations.values())
+
+    def _park_without_permit(self, tenant: Tenant, rotation: Rotation) -> bool:
+        if self.permits is None or self.permits.of(tenant.name) > self.selected[tenant.name]:
+            return False
+        rotation.park_current()
+        self.permits.want(tenant.name)
+        return True
 
     @property
     def is_waiting(self) -> bool:
@@ -121,6 +171,12 @@ class FairOrder:
         wanted = selection.records_left
         rotation = self._prepare(selection)
         self._is_next_record_fixed = False
+        if self.permits is not None:
+            if rotation is not None:
+                self.in_order_end = selection.oldest + wanted
+                self._take_permitted_turns(self.permits, rotation, selection)
+                self.backlogs.listed -= wanted - selection.records_left
+            return
         if rotation is None:  # all records go by age
             selection.oldest_records = wanted
             self.in_order_end = HIGHEST_OFFSET  # so the dispatcher may read ahead at any offset
@@ -161,6 +217,24 @@ class FairOrder:
             if has_had_turn:
                 tenant.turns_skipped = 0
                 rotation.end_turn()
+
+    def _take_permitted_turns(self, permits: KeyPermits, rotation: Rotation, selection: Selection) -> None:
+        turn_records = max(1, selection.records_left // max(1, rotation.in_line))
+        empty_turns_left = rotation.in_line  # a turn is empty if the tenant's records cannot overtake now
+        while selection.records_left > 0 and selection.ranges_left > 0 and empty_turns_left > 0:
+            tenant = self._next_tenant(rotation, selection)
+            if tenant is None:
+                return
+            permitted = permits.of(tenant.name) - self.selected[tenant.name]
+            taken = self._take(tenant, selection, min(turn_records, selection.records_left, permitted))
+            self.selected[tenant.name] += taken
+            if taken or not selection.is_blocked:
+                tenant.turns_skipped = 0
+                rotation.end_turn()
+            if selection.is_blocked:
+                return
+            if not taken:
+                empty_turns_left -= 1
 
     def next_suspicion(self, priority: int, end: int) -> int | None:
         """Tell the caller, before it calls `select`, whether the next record is a suspect.
@@ -224,7 +298,7 @@ class FairOrder:
 
     def _next_tenant(self, rotation: Rotation, selection: Selection) -> Tenant | None:
         """Pass over the tenants that are empty or must miss a turn, and return the one whose turn it is."""
-        while rotation.tenants and selection.steps_left > 0:
+        while rotation.in_line and selection.steps_left > 0:
             selection.steps_left -= 1
             tenant = rotation.current()
             gone = tenant.offsets.remove_below(selection.oldest)  # a count of its stale offsets
@@ -232,6 +306,8 @@ class FairOrder:
                 tenant.was_served = True
             if not tenant.offsets:
                 rotation.remove_current()
+            elif self.permits is not None and self._park_without_permit(tenant, rotation):
+                continue
             elif self._noisy.must_skip(tenant, rotation):
                 tenant.turns_skipped += 1
                 rotation.end_turn()
@@ -241,7 +317,7 @@ class FairOrder:
 
     def _spend(self, cost_us: int, tenant: Tenant, selection: Selection) -> bool:
         """Charge the overtaking budget. If it is used up, switch to delivery by age and return False."""
-        if self._overtaking.spend(cost_us, is_new_tenant=tenant.is_new):
+        if self.permits is not None or self._overtaking.spend(cost_us, is_new_tenant=tenant.is_new):
             return True
         selection.is_out_of_time = True
         self._by_age_until_ms = self._now_ms() + BY_AGE_MS

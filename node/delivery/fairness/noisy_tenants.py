@@ -65,5 +65,5 @@ class NoisyTenants:
     def must_skip(self, tenant: Tenant, rotation: Rotation) -> bool:
         if tenant.name not in self._noisy or tenant.turns_skipped >= SKIPPED_TURNS_MAX:
             return False
-        quiet_tenants = len(rotation.tenants) - len(self._noisy)
+        quiet_tenants = rotation.in_line - len(self._noisy)
         return quiet_tenants > 0

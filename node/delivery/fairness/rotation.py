@@ -8,6 +8,8 @@ If a turn takes a tenant's last record, what happens depends on the number of te
 - With up to SHORT_ROUND_TENANTS, it stays in the old line until its next turn. So a tenant cannot always go first
   by publishing one message at a time.
 - With more, it is removed at once. Otherwise its next message would wait for a whole long round.
+
+Under a rate limit per key, a tenant without a permit is "parked": it keeps its offsets, but is in neither line.
 """
 
 from __future__ import annotations
@@ -36,6 +38,7 @@ class Tenant(Struct, gc=False):
     """
     turns_skipped: int = 0
     """The turns in a row that it missed for having too many records in flight."""
+    is_parked: bool = False
 
 
 class Rotation:
@@ -62,6 +65,11 @@ class Rotation:
                 line.append(tenant)
             added += tenant.offsets.append(first, last)
         return added
+
+    @property
+    def in_line(self) -> int:
+        """The number of tenants that are not parked."""
+        return len(self._new) + len(self._old)
 
     def current(self) -> Tenant:
         """Return the tenant whose turn it is. There must be one."""
@@ -91,6 +99,16 @@ class Rotation:
     def remove_current(self) -> None:
         tenant = self._line().popleft()
         del self.tenants[tenant.name]
+
+    def park_current(self) -> None:
+        self._line().popleft().is_parked = True
+
+    def unpark(self, name: bytes) -> None:
+        tenant = self.tenants.get(name)
+        if tenant is not None and tenant.is_parked:
+            tenant.is_parked = False
+            line = self._new if tenant.is_new else self._old
+            line.append(tenant)
 
     def _line(self) -> deque[Tenant]:
         """Return the line whose first tenant has the turn."""

@@ -10,38 +10,37 @@ records that exceed the queue's length limit.
 from __future__ import annotations
 
 from functools import partial
+from typing import Any
 
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.delivery.lease_owners import NO_DEADLINE_MS, is_connection, is_node_owner, is_share_owner
-from node.dispatch.command_chunks import QueuedCommand, ignore_result
+from node.dispatch.command_chunks import QueuedCommand, Waiter, ignore_result
 from node.dispatch.consumer import Reservation
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.dispatch.soft_leases import SoftLease
+from node.partition.context import PartitionContext
 from node.partition.publish import PublishHandler
+from node.partition.rate_limits.limiter import RateLimiter, Replica, limits_of
 from node.state.commands import lease_expiry
 from node.state.commands import leases as lease_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from plait.common.token_bucket import TokenBucket
-from replication.runtime.environment import Clock
+from plait.wire.errors import PlaitError
 
 
 class DeliveryPolicy:
     """The delivery settings and rate limiter of one partition."""
 
     __slots__ = (
-        "_bucket",
-        "_clock",
         "_is_quorum",
         "_offered_next",
         "awaits_priorities",
-        "next_ns",
+        "limiter",
         "paused",
         "single",
         "soft",
     )
 
-    def __init__(self, settings: Settings, clock: Clock) -> None:
-        self._clock = clock
+    def __init__(self, settings: Settings) -> None:
         self.paused = False
         self.awaits_priorities = False
         """Whether leases and evictions are on hold while old records get their exact priorities after an upgrade.
@@ -50,10 +49,9 @@ class DeliveryPolicy:
         """Whether the queue has a single active consumer."""
         self.soft = False
         """Whether to keep leases only in the leader's memory where possible, instead of replicating them."""
-        self._bucket: TokenBucket | None = None
         self._offered_next = 0  # the records from this offset on have not been offered to consumers yet
-        self.next_ns: int | None = None
-        """When the rate limit allows the next lease; None if it is not blocking delivery."""
+        self.limiter: RateLimiter | None = None
+        """Set while this replica leads, and its queue or one of its subscriptions has a rate limit."""
         self.apply_settings(settings)
 
     def apply_settings(self, settings: Settings) -> None:
@@ -62,32 +60,26 @@ class DeliveryPolicy:
         self.single = queue.single_active_consumer
         self.soft = queue.leases == "soft"
         self._is_quorum = queue.rules.is_quorum
-        self.next_ns = None
-        rate = queue.max_deliver_records_per_s
-        current_rate = self._bucket.rate_per_s if self._bucket is not None else None
-        if rate != current_rate:
-            self._bucket = TokenBucket(rate, self._clock.monotonic_ns()) if rate else None
 
-    def allowance(self) -> int:
-        """Return how many records may be leased now."""
+    def update_rate_limits(self, replica: Replica, context: PartitionContext) -> None:
+        """The leader calls this when the settings, a subscription's rules or its fair order may have changed."""
+        limits = limits_of(replica)
+        if limits and self.limiter is None:
+            self.limiter = RateLimiter(replica, context)
+        if self.limiter is not None:
+            self.limiter.set_limits(limits)
+        if not limits:
+            self.limiter = None
+
+    def allowance(self, subscription: str) -> int:
+        """Return how many records of a subscription may be leased now."""
         if self.paused:
             return 0
-        if self._bucket is None:
-            return UNLIMITED_RECORDS
-        now_ns = self._clock.monotonic_ns()
-        allowance = self._bucket.available(now_ns)
-        self.next_ns = None if allowance else now_ns + self._bucket.next_token_ns(now_ns)
-        return allowance
+        return UNLIMITED_RECORDS if self.limiter is None else self.limiter.room(subscription)
 
-    def rate_allowance(self) -> int | None:
-        """Return how many records the rate limit allows now, or None without a limit."""
-        return None if self._bucket is None else self._bucket.available(self._clock.monotonic_ns())
-
-    def lower_allowance(self, allowance: int | None) -> None:
-        """Continue from the `rate_allowance` of the previous leader."""
-        own = self.rate_allowance()
-        if allowance is not None and own is not None:
-            self.charge(max(0, own - allowance))
+    def awaits_permits(self, subscription: str) -> bool:
+        """Return whether a rate limit may be about to allow deliveries."""
+        return not self.paused and self.limiter is not None and self.limiter.is_asking(subscription)
 
     def grant(
         self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
@@ -105,6 +97,8 @@ class DeliveryPolicy:
             state.shared[QUEUE_SUBSCRIPTION].selected = 0
         length = publishes.length
         if self.awaits_priorities:
+            if self.limiter is not None:  # its timer fires until it has returned the expired permits
+                self.limiter.borrow(publishes.leasable_next, publishes.log_time_ms, is_paused=True)
             return length.pop_drops(), []
         if length.limit is None and not length.has_drops:
             return self._lease(dispatcher, publishes, state, settings)
@@ -129,29 +123,34 @@ class DeliveryPolicy:
     def amqp_credit(self, dispatcher: Dispatcher) -> int:
         """Return how many more records the queue's AMQP consumers can be given now."""
         credit = dispatcher.amqp_credit(QUEUE_SUBSCRIPTION, single=self.single)
-        return min(credit, self.allowance()) if credit else 0
+        if self.paused:
+            return 0
+        return credit if self.limiter is None else min(credit, self.limiter.allowance(QUEUE_SUBSCRIPTION))
 
     def _lease(
         self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
     ) -> tuple[list[QueuedCommand], list[SoftLease]]:
         dispatcher.now_ms = publishes.log_time_ms
         dispatcher.retry_ms = None
+        limiter = self.limiter
+        rooms = None
+        if limiter is not None:
+            rooms = limiter.borrow(publishes.leasable_next, publishes.log_time_ms, is_paused=self.paused)
         if not dispatcher:  # no consumers
             return [], []
-        allowance = self.allowance()
-        if not allowance or not dispatcher.may_choose(publishes.proposed_next):
+        if self.paused or not dispatcher.may_choose(publishes.proposed_next):
             return [], []
         # `is_open` says whether more leases may be kept in memory now. Soft leases take only committed records.
         softly = self.soft and dispatcher.soft.is_open
         next_offset = state.next_offset if softly else publishes.leasable_next
-        reservations = dispatcher.choose(next_offset, state.mean_record_bytes(), allowance, single=self.single)
+        reservations = dispatcher.choose(next_offset, state.mean_record_bytes(), rooms, single=self.single)
         commands = []
         soft = []
-        records = 0
         for reservation in reservations:
             consumer = reservation.consumer
             lease_ms = consumer.lease_ms or settings.lease_ms
-            records += reservation.records
+            if limiter is not None:
+                limiter.charge(reservation)
             if softly:
                 # Only an attached consumer gets a soft lease. A pull request's lease, such as an SQS receipt, must
                 # survive a leader change.
@@ -167,8 +166,10 @@ class DeliveryPolicy:
                 is_new_consumer = consumer.attached_ms in (0, publishes.log_time_ms)
                 if lease_ms == NO_DEADLINE_MS and is_new_consumer:  # only AMQP leases have no deadline
                     commands += _expire_zero_ttl(reservation, publishes, state)
-                commands.append(_lease_command(dispatcher, reservation, lease_ms))
-        self.charge(records)
+                command, on_result = _lease_command(dispatcher, reservation, lease_ms)
+                if limiter is not None:
+                    on_result = partial(self._on_limited_lease, reservation, on_result)
+                commands.append((command, on_result))
         return commands, soft
 
     def deliver_soft_leases(
@@ -189,10 +190,11 @@ class DeliveryPolicy:
                 commands.append(_lease_command(dispatcher, lease.reservation, lease.lease_ms))
         return commands
 
-    def charge(self, records: int) -> None:
-        """Charge records that are about to be leased to the rate limit."""
-        if self._bucket is not None and records:
-            self._bucket.take(records, self._clock.monotonic_ns())
+    def _on_limited_lease(self, reservation: Reservation, on_result: Waiter, result: Any) -> None:
+        if self.limiter is not None and not isinstance(result, PlaitError):
+            _, runs = result
+            self.limiter.refund(reservation, [(first, last) for first, last, _ in runs])
+        on_result(result)
 
 
 def _expire_zero_ttl(

@@ -255,7 +255,7 @@ class ReceiveHandler:
             # A request without records ends empty, is parked, or keeps waiting. A pause or a rate limit lowers the
             # `allowance`, and so what is available.
             available = self._dispatcher.available(request.subscription, self._state.next_offset)
-            available = min(available, self._policy.allowance()) if available else 0
+            available = min(available, self._policy.allowance(request.subscription)) if available else 0
             timed_out = now_ms >= waiting.deadline_ms
             # A request for 0 records only asks to be told when there are some. Tell only as many such requests as
             # there are records. One that has timed out is answered anyway, so it is told regardless of the others.
@@ -278,7 +278,7 @@ class ReceiveHandler:
         # Unpark enough polls to take the available records, and to replace the idle ones that have ended.
         for name in self._parked.subscriptions():
             available = self._dispatcher.available(name, self._state.next_offset)
-            available = min(available, self._policy.allowance()) if available else 0
+            available = min(available, self._policy.allowance(name)) if available else 0
             polls_wanted = max(available, IDLE_RECEIVES_MAX)
             for owner in self._parked.oldest(name, polls_wanted - idle[name]):
                 self._wake(owner)
@@ -294,6 +294,8 @@ class ReceiveHandler:
         """Return whether a request that has timed out is in its grace period, and may be about to get records."""
         if now_ms >= waiting.deadline_ms + GRACE_MS:
             return False
+        if self._policy.awaits_permits(waiting.request.subscription):
+            return True
         # The subscription's filter has not yet checked the records from `filtered_until` on, so some may match.
         return bool(available) or waiting.shared.window.filtered_until < self._state.last_stable_offset
 

@@ -20,6 +20,7 @@ import structlog
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import rate_interval_ns
 from node.delivery.record_state import DeliveryRules
 from node.delivery.subscription import LeaseItem
 from node.dispatch.dispatcher import Dispatcher
@@ -39,6 +40,7 @@ from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import read_header
 from plait.wire.errors import NotFound, NotLeader
 from plait.wire.filters import Filter
+from plait.wire.tenants import BY_KEY
 from replication.machine.interface import Range
 from replication.runtime.promise import Promise, rejected, resolved
 
@@ -360,7 +362,9 @@ def _rules_of(subscription: Subscription) -> list[Any]:
         isolation=settings.isolation or "",
         max_leased=settings.max_leased or 0,
         paused=settings.paused,
-        fair_by=settings.fair_by or "",
+        fair_by=settings.fair_by or (BY_KEY if settings.max_deliver_records_per_key_per_s else ""),
+        interval_ns=rate_interval_ns(settings.max_deliver_records_per_s),
+        key_interval_ns=rate_interval_ns(settings.max_deliver_records_per_key_per_s),
     )
     return rules.encoded()
 

@@ -28,6 +28,7 @@ from node.records.decompress import INLINE_BYTES_MAX
 from node.records.entries import batch_of
 from node.records.filtering import Scan
 from node.records.tenants import TenantReader
+from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
 from node.structures.incremental_free import free_all, free_chunk
 from plait.wire.batch import BatchHeader, batch_records, checked_records, read_header, sections
@@ -35,7 +36,6 @@ from plait.wire.batch.records import Section
 from plait.wire.errors import BatchInvalid, PlaitError
 from replication.machine.interface import Entry
 from replication.runtime.environment import NS_PER_MS, Buffer
-from replication.storage.log import GroupLog
 
 TENANTS_MAX = 100_000
 """The scan pauses when this many tenants have records waiting."""
@@ -63,7 +63,7 @@ class TenantScans:
     def __init__(
         self,
         state: PartitionState,
-        log: GroupLog,
+        log: RecordLog,
         read_cost_us: ReadCost,
         context: PartitionContext,
         schedule_turn: Callable[[], None],
@@ -99,7 +99,7 @@ class TenantScan:
     def __init__(
         self,
         state: PartitionState,
-        log: GroupLog,
+        log: RecordLog,
         read_cost_us: ReadCost,
         context: PartitionContext,
         schedule_turn: Callable[[], None],
@@ -111,6 +111,7 @@ class TenantScan:
         self._schedule_turn = schedule_turn
         self._shared = shared
         self._fair_by = shared.rules.fair_by
+        self._reads_archive = shared.rules.key_interval_ns > 0  # a limit per key needs every record's key
         self._reader = TenantReader(self._fair_by)
         self._order = FairOrder(shared.window, shared.cost, read_cost_us, self._now_ms)
         self._order.waits_until_ms = self._now_ms() + FIRST_SCAN_WAIT_MS
@@ -121,8 +122,10 @@ class TenantScan:
         shared.set_fair_order(self._order)
 
     def serves(self, shared: SharedSubscription | None) -> bool:
-        """Return False if the subscription was deleted or moved by a seek, or its `fair_by` changed."""
-        return shared is not None and shared.fair is self._order and shared.rules.fair_by == self._fair_by
+        """Return False if the subscription was deleted or moved by a seek, or its rules need another scan."""
+        if shared is None or self._reads_archive != (shared.rules.key_interval_ns > 0):
+            return False
+        return shared.fair is self._order and shared.rules.fair_by == self._fair_by
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -135,7 +138,7 @@ class TenantScan:
 
     def poll(self) -> None:
         """Do a little work at once, so that the next delivery sees a new message. A task does the rest."""
-        self._order.first_local = self._state.tier.end  # earlier records are only in the archive
+        self._order.first_local = self._first_readable()
         self._backlogs.drop_stale()
         if self._is_running:
             return
@@ -179,6 +182,10 @@ class TenantScan:
     def _now_ms(self) -> int:
         return self._context.clock.monotonic_ns() // NS_PER_MS
 
+    def _first_readable(self) -> int:
+        """The records before `tier.end` are only in the archive."""
+        return 0 if self._reads_archive else self._state.tier.end
+
     def _scan_end(self) -> int:
         """Return the offset after the committed records that the subscription's filter, if any, has checked."""
         return min(self._state.next_offset, self._shared.window.filtered_until)
@@ -188,8 +195,7 @@ class TenantScan:
         index = self._index
         if index.end >= self._scan_end():
             return False
-        first_local = self._state.tier.end  # earlier records are only in the archive
-        first_unsettled, _ = index.next_unsettled(max(index.end, first_local))
+        first_unsettled, _ = index.next_unsettled(max(index.end, self._first_readable()))
         index.end = first_unsettled
         return index.end < self._scan_end() and not self.limit()
 

@@ -6,6 +6,8 @@ import json
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from math import isfinite
 from typing import Any, Literal
 
 from cyclopts import App
@@ -25,6 +27,7 @@ from plait.config.values import BOOLEANS, format_duration, format_size, is_none,
 from plait.wire.errors import PlaitError
 from plait.wire.native.requests.core import Change
 from plait.wire.queue_arguments import given_arguments, inexact_settings
+from plait.wire.setting_limits import RATE_LIMITS
 
 dead_letter_logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
 broker_logger.addHandler(warnings.WarningPrinter())
@@ -339,11 +342,20 @@ def _parse_value(key: str, text: str) -> Any:
         if int(text) >= 2**63:
             raise ValueError("the number is too large")
         return int(text)
+    if key in RATE_LIMITS:
+        return _parse_rate(text)
     if key.endswith("_ms"):
         return parse_duration_ms(text)
     if key.endswith(("_bytes", "_bytes_per_s")):
         return parse_size(text)
     return BOOLEANS.get(text.lower(), text)
+
+
+def _parse_rate(text: str) -> float:
+    with suppress(ValueError):
+        if isfinite(rate := float(text)):
+            return rate
+    raise ValueError("write a number of messages per second, such as 20 or 0.5")
 
 
 def format_setting(key: str, value: Any) -> str:

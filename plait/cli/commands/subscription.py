@@ -126,6 +126,8 @@ def create(
     max_deliveries: int | None = None,
     dead_letter: QueueName | None = None,
     fair_by: str | None = None,
+    max_deliver_records_per_s: float | None = None,
+    max_deliver_records_per_key_per_s: float | None = None,
     filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
     options: Options = DEFAULT_OPTIONS,
 ) -> int:
@@ -148,6 +150,10 @@ def create(
         Name of the dead-letter queue.
     fair_by
         Let tenants take turns. Where a message names its tenant: key or header:NAME.
+    max_deliver_records_per_s
+        Delivery rate limit of the whole subscription, such as 20 or 0.5. Default unlimited.
+    max_deliver_records_per_key_per_s
+        Delivery rate limit of each key, or tenant of --fair-by. Default unlimited.
     """
     try:
         start = parse_position(from_) or "beginning"
@@ -155,6 +161,8 @@ def create(
             "max_deliveries": max_deliveries,
             "dead_letter": dead_letter,
             "fair_by": fair_by,
+            "max_deliver_records_per_s": max_deliver_records_per_s,
+            "max_deliver_records_per_key_per_s": max_deliver_records_per_key_per_s,
             "filter": filters.filter(),
         }
     except (ValueError, SettingInvalid) as error:
@@ -182,7 +190,8 @@ def set_(topic: TopicName, name: SubscriptionName, /, *settings: str, options: O
     name
         Subscription name.
     settings
-        NAME=VALUE pairs for max_deliveries, dead_letter, max_leased, isolation and fair_by. "none" removes one.
+        NAME=VALUE pairs for max_deliveries, dead_letter, max_leased, isolation, fair_by,
+        max_deliver_records_per_s and max_deliver_records_per_key_per_s. "none" removes one.
     """
     try:
         values = dict(parse_setting(text) for text in settings)

@@ -97,7 +97,11 @@ class DispatchFlags:
         ),
     ] = None
     max_deliver_records_per_s: Annotated[
-        int | None, Parameter(help="Delivery rate limit per partition, in messages per second. Default unlimited.")
+        float | None,
+        Parameter(help="Delivery rate limit of the whole queue, such as 20 or 0.5. Default unlimited."),
+    ] = None
+    max_deliver_records_per_key_per_s: Annotated[
+        float | None, Parameter(help="Delivery rate limit of each key, or tenant of --fair-by. Default unlimited.")
     ] = None
     fair_by: Annotated[
         str | None, Parameter(help="Let tenants take turns. Where a message names its tenant: key or header:NAME.")
@@ -111,15 +115,22 @@ class DispatchFlags:
 
     def to_settings(self) -> dict[str, Any]:
         """Return the values keyed by queue setting name."""
-        rate = self.max_deliver_records_per_s
         return {
             "single_active_consumer": self.single_active_consumer or NOT_GIVEN,
             "leases": NOT_GIVEN if self.leases is None else self.leases,
-            "max_deliver_records_per_s": NOT_GIVEN if rate is None else rate,
+            "max_deliver_records_per_s": _rate(self.max_deliver_records_per_s),
+            "max_deliver_records_per_key_per_s": _rate(self.max_deliver_records_per_key_per_s),
             "fair_by": NOT_GIVEN if self.fair_by is None else self.fair_by,
             "auto_delete": self.auto_delete or NOT_GIVEN,
             "expires_ms": self.expires,
         }
+
+
+def _rate(rate: float | None) -> Any:
+    """A whole number is sent as an integer, which is all that a broker of 0.5.0 accepts."""
+    if rate is None:
+        return NOT_GIVEN
+    return int(rate) if rate.is_integer() else rate
 
 
 @Parameter(name="*", group=CONSUMERS_GROUP)

@@ -35,6 +35,10 @@ class SharedOptions(TypedDict, total=False):
     """Deliver only matching messages, and treat the rest as acknowledged."""
     fair_by: str
     """Deliver the messages of different tenants in turn. The tenant is read from "key" or "header:NAME"."""
+    max_deliver_records_per_s: float
+    """The delivery rate limit for all partitions and consumers together. It can be below 1."""
+    max_deliver_records_per_key_per_s: float
+    """The delivery rate limit for each message key, or for each tenant if `fair_by` is set."""
 
 
 class SharedConsumer(Consumer):

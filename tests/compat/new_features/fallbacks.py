@@ -34,6 +34,19 @@ def deduplicate_in_two_partitions(via: Routes, name: str) -> None:
         assert queue.backlog().records == 1
 
 
+def limit_the_rate(via: Routes, name: str) -> None:
+    with via.sdk() as client:
+        queue = client.queue(name, partitions=2, max_deliver_records_per_s=20)
+        for partition in (0, 1, 0, 1):
+            queue.publish(b"job", partition=partition)
+        partitions = []
+        while len(partitions) < 4:
+            (message,) = queue.receive(1, wait_s=20)
+            partitions.append(message.partition)
+            message.ack()
+        assert sorted(partitions) == [0, 0, 1, 1]
+
+
 def trim_acked_in_redis(via: Routes, name: str) -> None:
     with via.redis() as client:
         client.xgroup_create(name, "g", mkstream=True)

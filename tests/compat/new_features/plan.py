@@ -15,7 +15,11 @@ from tests.compat.new_features.refusals import Refusal, Sample
 from tests.compat.new_features.routes import Routes
 from tests.levels.declarations import Declared
 
-SAMPLES: list[Sample] = []
+SAMPLES: list[Sample] = [
+    Sample("max_deliver_records_per_s", 5),
+    Sample("max_deliver_records_per_s ?with a decimal point", 0.5),
+    Sample("max_deliver_records_per_key_per_s", 2),
+]
 """A value for each new setting, key and class of values."""
 NO_SAMPLE = Sample("command", None)
 """For a request that is new as a whole."""
@@ -59,11 +63,22 @@ FALLBACKS: dict[Fallback, list[str]] = {
         for command in ("consumer_gone_step", "due_step", "node_restarted_step")
     ],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
+    fallbacks.limit_the_rate: ["rpc BorrowPermitsRpc"],
     fallbacks.postpone: ["partition release delay_ms"],
 }
 """The parts that a node would use for each request, if the cluster allowed them."""
 
+_NEW_RATES = ("max_deliver_records_per_key_per_s", "max_deliver_records_per_s ?with a decimal point")
 NO_CLIENT: dict[str, list[str]] = {
+    "No AMQP argument sets a rate limit.": [f"catalogue CreateLocalTopic settings {rate}" for rate in _NEW_RATES],
+    "Only a worker's conditional change has it, and the worker logs a refusal instead of failing.": [
+        f"catalogue ChangeTopicIf settings {rate}" for rate in _NEW_RATES
+    ],
+    "The catalogue refuses the subscription's setting first.": [
+        f"partition {command} rules {rule}"
+        for command in ("configure", "create")
+        for rule in ("interval_ns", "key_interval_ns")
+    ],
     "Below its level, a node makes no claims. See test_access_upgrade.py.": [
         "catalogue ClaimGroup",
         "catalogue ReleaseGroups",

@@ -306,3 +306,31 @@ async def test_consumers_are_listed_by_host_and_process_for_those_who_may_see_th
     ]
     other = await site.user("other", "shop", read="*")
     assert await list_consumers(other._connection, "jobs") == []
+
+
+@secured
+async def test_a_subscription_gets_the_rate_limits_in_the_code(site):
+    client = site.admin
+
+    async def start_with(**limits):
+        await SubscriptionSource("orders", "billing", "orders.billing.dead", "beginning", None, limits).declare(
+            client
+        )
+        return (await subscription_settings(client)).get(RATE)
+
+    assert await start_with(max_deliver_records_per_s=0.5) == 0.5
+    topic = await client.topic("orders")
+    await topic.change_subscription("billing", max_deliver_records_per_s=9)
+    assert await start_with(max_deliver_records_per_s=0.5) == 9, "an operator's tuning survives a restart"
+    assert await start_with(max_deliver_records_per_s=2) == 2
+    await topic.delete_subscription("billing")
+    assert await start_with(max_deliver_records_per_s=2) == 2
+    assert await start_with() is None
+
+
+def test_the_decorators_take_rate_limits_and_refuse_invalid_ones():
+    app = plait.Worker()
+    for decorator in (partial(app.queue, "jobs"), partial(app.subscription, "orders", "billing")):
+        decorator(max_deliver_records_per_s=0.5, max_deliver_records_per_key_per_s=0.1)
+        with pytest.raises(plait.SettingInvalid, match="jobs per second"):
+            decorator(max_deliver_records_per_s="10/m")

@@ -125,7 +125,40 @@ async def test_a_move_does_not_refill_the_delivery_rate_limit(zones):
     async with queue.consume(prefetch=1_000):
         await trio.sleep(1)
         successor = await move(zones, admin, "jobs")
-        assert zones.replica(successor, "jobs").policy.rate_allowance() < 5
+        assert zones.replica(successor, "jobs").policy.limiter.allowance("") < 5
+
+
+@pytest.mark.parametrize("setting", ["max_deliver_records_per_s", "max_deliver_records_per_key_per_s"])
+def test_a_move_grants_no_extra_delivery_under_a_slow_rate_limit(setting):
+    async def scenario(zones):
+        admin = await zones.sdk(1)
+        queue = await admin.queue("jobs", **{setting: 0.001})
+        await queue.publish_many([b"job"] * 5)
+        await zones.settle()
+        (message,) = await queue.receive(5, wait_s=1)
+        await message.ack()
+        await move(zones, admin, "jobs")
+        assert await queue.receive(5, wait_s=2) == []
+
+    in_zones()(scenario)()
+
+
+@pytest.mark.parametrize("setting", ["max_deliver_records_per_s", "max_deliver_records_per_key_per_s"])
+def test_a_share_consumer_gets_no_whole_batch_beyond_a_rate_limit(setting):
+    async def scenario(zones):
+        admin = await zones.sdk(1)
+        topic = await admin.topic("jobs")
+        await zones.settle()
+        member = await ShareMember.join(zones, zones.leader("jobs"), "jobs")
+        await member.fetch()
+        await topic.change_subscription("jobs", **{setting: 0.01})
+        await topic.publish_many([b"job"] * 20)
+        await trio.sleep(1)
+        rows = [await member.fetch() for _ in range(3)]
+        acquired = [each for row in rows if row is not None for each in row.acquired_records]
+        assert [(each.first_offset, each.last_offset) for each in acquired] == [(0, 0)]
+
+    in_zones()(scenario)()
 
 
 @in_zones()

@@ -194,6 +194,7 @@ STATES = {
         "lease kept",
     ),
     "credit": ("undelivered lease requeued", "crash with several messages", "partition added to a consumer"),
+    "rates": ("permit lent by another leader", "key held back while another is served"),
     "fairness": ("backlog overtaken", "retry delayed", "tenant's message dead-lettered"),
     "tiering": (
         "archived record read",

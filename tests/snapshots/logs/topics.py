@@ -49,6 +49,8 @@ class TopicLog(PartitionLog):
             max_leased=self.pick(0, 5),
             paused=self.chance(0.2),
             fair_by=self.pick("", "key"),
+            interval_ns=self.pick(0, 0, 10**15),
+            key_interval_ns=self.pick(0, 0, 1),
         )
         return rules.encoded()
 

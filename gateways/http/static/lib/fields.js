@@ -50,6 +50,11 @@ function fromText(field, text, before) {
       throw new Error(`${name} must be a JSON object: ${error.message}`);
     }
   }
+  if (types.includes("number")) {
+    if (text.trim() === "none") return null;
+    if (text.trim() && Number.isFinite(Number(text))) return Number(text);
+    throw new Error(`${name} must be a number such as 20 or 0.5, not "${text}".`);
+  }
   if (!types.includes("integer")) return text === '""' && quotesEmpty(field) ? "" : text;
   if (text.trim() === "none" && types.includes("null")) return null;
   // A field that takes a number or a string keeps any text that is not a number.

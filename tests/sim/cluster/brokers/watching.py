@@ -28,7 +28,7 @@ from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Reservation
-from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
+from node.dispatch.dispatcher import Dispatcher
 from node.dispatch.lease_selector import LeaseSelector
 from node.partition.actor import Partition
 from node.raft_groups.command_replica import CommandReplica
@@ -357,10 +357,15 @@ class WatchedDispatcher(Dispatcher):
             chooser.partition = self._name
 
     def choose(
-        self, proposed_next: int, mean_record_bytes: int, room: int = UNLIMITED_RECORDS, *, single: bool = False
+        self,
+        proposed_next: int,
+        mean_record_bytes: int,
+        rooms: dict[str, int] | None = None,
+        *,
+        single: bool = False,
     ) -> list[Reservation]:
         """See Dispatcher."""
-        reservations = super().choose(proposed_next, mean_record_bytes, room, single=single)
+        reservations = super().choose(proposed_next, mean_record_bytes, rooms, single=single)
         pools = (self._pools[reservation.consumer.subscription] for reservation in reservations)
         assert not any(each.shared.rules.paused for each in pools), "a paused subscription was served"
         for first, last in (each for reservation in reservations for each in reservation.ranges):

@@ -39,6 +39,7 @@ from tests.sim.cluster.gateways.policies import Policies
 from tests.sim.cluster.gateways.priority_upgrade import PriorityUpgrade
 from tests.sim.cluster.gateways.publishing import Fanout, MergedPublishes, OrderedBatches, WideFanout
 from tests.sim.cluster.gateways.quotas import Quotas
+from tests.sim.cluster.gateways.rate_limits import RateLimits
 from tests.sim.cluster.gateways.redis_groups import RedisGroups
 from tests.sim.cluster.gateways.rights import Rights
 from tests.sim.cluster.gateways.scheduled_moves import ScheduledMoves
@@ -78,6 +79,7 @@ WORKLOADS = {
     "scheduled moves": ScheduledMoves,
     "placement": Placement,
     "credit": Credit,
+    "rates": RateLimits,
 }
 
 

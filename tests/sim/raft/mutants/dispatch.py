@@ -28,7 +28,7 @@ MUTANTS = (
         "paused queues are served",
         (),
         "A paused queue delivers new messages to its consumers.",
-        (edit(DeliveryPolicy.allowance, ("if self.paused:", "if False:")),),
+        (edit(DeliveryPolicy._lease, ("if self.paused or not", "if not")),),
         Layer.QUEUES,
         workload="serving",
     ),

@@ -13,12 +13,10 @@ from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.partition.consuming.delivery_policy import DeliveryPolicy
 from node.records.cache import RecordCache
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from plait.common.token_bucket import NS_PER_S
-from replication.runtime.environment import Clock, Tasks
+from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog
 from tests.partition_commands import Command
 from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
-from tests.unit.node.partition.consuming.delivery_policy_helpers import ManualClock
 
 RECORDS = 40
 PREFETCH = 4
@@ -57,7 +55,9 @@ class Queue:
         self.command([Command.CONSUMER_GONE, f"1.1.{number}"])
 
     def choose(self, *, single: bool = False, room: int = UNLIMITED_RECORDS) -> list[Reservation]:
-        reservations = self.consumers.choose(self.state.next_offset, 100, room, single=single)
+        reservations = self.consumers.choose(
+            self.state.next_offset, 100, {QUEUE_SUBSCRIPTION: room}, single=single
+        )
         self.in_flight += reservations
         return reservations
 
@@ -188,37 +188,11 @@ def test_next_active_consumer_waits_for_transactional_acks() -> None:
 
 
 def test_paused_queue_has_no_allowance() -> None:
-    policy = DeliveryPolicy(QueueSettings(paused=True), cast(Clock, ManualClock()))
-    assert policy.allowance() == 0
-    assert policy.next_ns is None, "time alone changes nothing"
+    policy = DeliveryPolicy(QueueSettings(paused=True))
+    assert policy.allowance(QUEUE_SUBSCRIPTION) == 0
+    assert not policy.awaits_permits(QUEUE_SUBSCRIPTION), "time alone changes nothing"
     policy.apply_settings(QueueSettings())
-    assert policy.allowance() == UNLIMITED_RECORDS
-
-
-@given(st.integers(1, 50), st.lists(st.tuples(st.integers(0, NS_PER_S), st.integers(0, 30)), max_size=40))
-def test_rate_limit_allows_a_one_second_burst(rate: int, wanted: list[tuple[int, int]]) -> None:
-    clock = ManualClock()
-    policy = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
-    taken = 0
-    for pause_ns, records in wanted:
-        clock.now_ns += pause_ns
-        given_now = min(policy.allowance(), records)
-        policy.charge(given_now)
-        taken += given_now
-        assert taken * NS_PER_S <= rate * clock.now_ns + rate * NS_PER_S
-
-
-def test_rate_limit_reports_the_next_delivery_time() -> None:
-    clock = ManualClock()
-    policy = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
-    policy.charge(policy.allowance())
-    assert policy.allowance() == 0
-    assert policy.next_ns is not None
-    clock.now_ns = policy.next_ns - 1
-    assert policy.allowance() == 0
-    clock.now_ns = policy.next_ns
-    assert policy.allowance() == 1
-    assert policy.next_ns is None
+    assert policy.allowance(QUEUE_SUBSCRIPTION) == UNLIMITED_RECORDS
 
 
 def test_reservations_do_not_exceed_the_allowance() -> None:
