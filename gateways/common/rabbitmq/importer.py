@@ -21,9 +21,11 @@ from cluster.auth.principal import Principal
 from cluster.auth.users import User as StoredUser
 from cluster.exchanges.table import RESERVED_PREFIX, TYPES
 from cluster.exchanges.virtual_hosts import VirtualHost
+from cluster.model.features import FEATURES
 from cluster.model.topic_settings import settings_to_mapping
 from cluster.policies.policy import IMPORTED_KEYS, check_policy
 from gateways.common.rabbitmq import accounts
+from gateways.common.rabbitmq.levels import level_of_definitions
 from node.broker import BindingInfo, Broker, BrokerSession, ExchangeInfo, Grant, Policy
 from node.broker.access.virtual_hosts import LIMITS, quotas_of
 from node.broker.admin.previews import Change, Preview
@@ -101,8 +103,14 @@ class Importer:
         """The policy changes that a dry run would make, for the preview in its report."""
 
     async def run(self, definitions: file.Definitions) -> Report:
-        """Import all that can be imported. Raises only errors after which the import can be rerun."""
+        """Import all that can be imported. Raises only errors after which the import can be rerun.
+
+        If the file needs a feature level that the cluster lacks, nothing is imported.
+        """
         await self._admin.topology.refresh().wait()
+        catalogue = self._broker.access.catalogue
+        if catalogue.features < FEATURES:
+            catalogue.check_level(await level_of_definitions(definitions))
         listed = {vhost.name: vhost for vhost in definitions.vhosts}
         with ExitStack() as sessions:
             names = dict.fromkeys([*listed, *(item.vhost for item in definitions.in_vhosts())])

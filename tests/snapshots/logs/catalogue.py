@@ -49,6 +49,8 @@ SETTINGS = {
         "dead_letter": ("dead", "shop.dead"),
         "message_ttl_ms": (5_000,),
         "fair_by": ("key", "header:größe"),
+        "max_deliver_records_per_s": (0.5, 3, 4.0, None),
+        "max_deliver_records_per_key_per_s": (1 / 60, 2, None),
         "attributes": ({"x-queue-type": "quorum"}, {"zebra": "1", "a": "2"}),
     },
 }
