@@ -26,7 +26,7 @@ DEAD_LETTER_UNSET = "dead-letter-unset"
 DEAD_LETTER_UNROUTABLE = "dead-letter-unroutable"
 DELETED = "deleted"
 DAMAGED = "damaged"
-CANCELLED = "cancelled"
+CANCELLED = record_state.CANCELLED_REASON
 DISCARD_REASONS = (
     *record_state.REASONS.values(),
     *(PURGED, RETENTION, SEEK, COMPACTED, UNDECODABLE, DEAD_LETTER_CYCLE, DEAD_LETTER_UNSET, DELETED),

@@ -193,6 +193,8 @@ DELIVERIES = 3
 REJECTED = 4
 REASONS = {OVERFLOW: "overflow", EXPIRED: "expired", DELIVERIES: "max-deliveries", REJECTED: "rejected"}
 """The reason texts that dead letters carry."""
+CANCELLED_REASON = "cancelled"
+"""Under this, a queue counts the records that clients have cancelled. They are never dead-lettered."""
 
 DeadLetterRange = tuple[int, int, int]
 """(first, last, reason code) of records to move to the dead-letter queue."""

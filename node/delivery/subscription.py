@@ -40,7 +40,7 @@ from typing import NamedTuple, Protocol
 
 from cluster.model.rules import STRICT_REQUEUED_LEVEL
 from cluster.model.subscription_settings import READ_UNCOMMITTED
-from node.delivery import discard_counts, record_state
+from node.delivery import record_state
 from node.delivery.attributes import RecordAttributes
 from node.delivery.fairness.fair_order import FairOrder
 from node.delivery.history import (
@@ -754,7 +754,7 @@ class SharedSubscription:
         """Call `window.leave` first."""
         self.history.record(CANCELLED, first, last, state)
         self.note_ending(first, last, CANCELLED, state)
-        self.dropped_now[discard_counts.CANCELLED] += last - first + 1
+        self.dropped_now[record_state.CANCELLED_REASON] += last - first + 1
         self.window.finish(first, last)
 
     def dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:

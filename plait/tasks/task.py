@@ -204,7 +204,9 @@ class Task(Generic[P, R]):
 class AsyncTask(Task[P, R]):
     """The task of an `async def` function, so a direct call must be awaited."""
 
-    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:  # type: ignore[override]
+    def __call__(  # type: ignore[override]  # R is the type of the jobs' results
+        self, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, R]:
         return cast(Coroutine[Any, Any, R], self._function(*args, **kwargs))
 
 

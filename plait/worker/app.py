@@ -89,14 +89,14 @@ class Worker:
         self, *, queue: str = DEFAULT_QUEUE, name: str | None = None, **options: Unpack[QueueOptions]
     ) -> TaskDecorator: ...
 
-    def task(
+    def task(  # type: ignore[misc]  # mypy lets the options have a key named `function`
         self,
         function: Callable[..., Any] | None = None,
         /,
         *,
         queue: str = DEFAULT_QUEUE,
         name: str | None = None,
-        **options: Unpack[QueueOptions],
+        **options: Any,
     ) -> Any:
         """Turn the decorated function into a `Task`, which programs enqueue and this worker runs.
 

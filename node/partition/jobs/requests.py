@@ -27,6 +27,7 @@ from plait.wire.batch import BatchBuilder, Record, read_header
 from plait.wire.errors import NotFound, Overloaded
 from plait.wire.headers.jobs import with_origin
 from plait.wire.jobs import UNFINISHED, JobPage, JobReport
+from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
@@ -56,7 +57,7 @@ class JobRequests:
     async def report(self, offset: int, check: str, wanted: Wanted, wait_ms: int) -> JobReport:
         """Describe a job, after waiting up to `wait_ms` for it to end. Raises NotFound."""
         reader = self._reader()
-        deadline_s = trio.current_time() + wait_ms / 1000
+        deadline_ns = self._now_ns() + wait_ms * NS_PER_MS
         await self._confirm()
         while True:
             report = await reader.report(offset, check, wanted)
@@ -65,10 +66,10 @@ class JobRequests:
                     f"there is no such job or message in {self._replica.name}: the id is wrong, or the job has "
                     "been forgotten after the queue's keep_jobs_ms or keep_jobs_bytes"
                 )
-            if report.status not in UNFINISHED or trio.current_time() >= deadline_s:
+            if report.status not in UNFINISHED or self._now_ns() >= deadline_ns:
                 return report
             reader = self._reader()  # so that a long wait holds no records
-            if not await self._wait_for_end(report.latest_offset, deadline_s):
+            if not await self._wait_for_end(report.latest_offset, deadline_ns):
                 await self._confirm()
 
     async def page(self, offset: int, limit: int, task: str, wanted_status: str) -> JobPage:
@@ -77,7 +78,7 @@ class JobRequests:
 
     async def unfinished(self, ranges: Sequence[Range], wait_ms: int) -> list[Range]:
         """Wait up to `wait_ms` for the jobs in `ranges` to end, and return the ranges that still have any."""
-        deadline_s = trio.current_time() + wait_ms / 1000
+        deadline_ns = self._now_ns() + wait_ms * NS_PER_MS
         await self._confirm()
         left = list(ranges)
         while left and (jobs := self._replica.state.jobs) is not None:
@@ -86,7 +87,7 @@ class JobRequests:
                 left.pop()
                 continue
             _, newest = unfinished[-1]  # it is likely to end last
-            if not await self._wait_for_end(newest, deadline_s):
+            if not await self._wait_for_end(newest, deadline_ns):
                 return left
         return []
 
@@ -120,14 +121,14 @@ class JobRequests:
         replica.post_or_reject(publish)
         return publish.promise
 
-    async def _wait_for_end(self, offset: int, deadline_s: float) -> bool:
+    async def _wait_for_end(self, offset: int, deadline_ns: int) -> bool:
         """Return whether the record at `offset` has ended. False may also mean that the leadership has."""
         jobs = self._replica.state.jobs
-        with trio.move_on_at(deadline_s):
+        with trio.move_on_after(max(0, deadline_ns - self._now_ns()) / (1_000 * NS_PER_MS)):
             if jobs is not None and offset in jobs.unfinished:
                 await self.waiters.wait(jobs, offset)
             elif status.delivery_state(self._replica.state, offset) is not None and not self._ending(offset):
-                await trio.sleep_forever()  # the end of a plain message is not recorded
+                await trio.Event().wait()  # the end of a plain message is not recorded
         return jobs is not None and offset not in jobs.unfinished and self._ending(offset)
 
     def _ending(self, offset: int) -> bool:
@@ -155,4 +156,7 @@ class JobRequests:
     def _kept_since_ms(self) -> int:
         settings = self._replica.topic.settings
         assert isinstance(settings, QueueSettings), "only a queue has jobs"
-        return self._replica.log_time_ms(self._context.clock.monotonic_ns()) - settings.keep_jobs_ms
+        return self._replica.log_time_ms(self._now_ns()) - settings.keep_jobs_ms
+
+    def _now_ns(self) -> int:
+        return self._context.clock.monotonic_ns()

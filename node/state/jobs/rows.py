@@ -44,7 +44,7 @@ class Row(NamedTuple):
     """A fact about consecutive jobs. Their pointers are consecutive too."""
 
     first: int
-    count: int  # type: ignore[assignment]
+    count: int  # type: ignore[assignment]  # hides `tuple.count`
     kind: int
     pointer: int
     attempts: int

@@ -151,6 +151,7 @@ def not_json():
 """,
 }
 PRELUDE = "import django; django.setup(); from shop.tasks import *; from datetime import *; import pytest\n"
+PRELUDE += f"from {FRAMEWORK}.exceptions import *\n"
 
 
 class Project:
@@ -210,26 +211,73 @@ flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_
     queue.publish({"id": "1", "task": "shop.tasks.echo", "args": [1], "kwargs": {}, "priority": 101})
     queue.publish("not JSON")
     worker = project.start("-m", "django", "plait_worker", "--drain-timeout=0.1")
-    until(lambda: queue.backlog().records == 1 and dead.backlog().records == 8)
+    until(lambda: queue.backlog().records == 1 and dead.backlog().records == 9)
     until(lambda: ["stuck", None] in project.events("RUNNING"))
     worker.terminate()
     assert worker.wait(HANG_S) == 0
 
     done = project.events("SUCCESSFUL")
-    assert [value for name, value in done if name == "echo"] == [100, 10, 1, 0, -1, -100, "due"]
-    assert {name: value for name, value in done if name != "echo"} == {
-        "double": 42,
-        "flaky": [2, True, 7],
-        "not_json": None,
+    assert [value for name, value, *_ in done if name == "echo"] == [100, 10, 1, 0, -1, -100, "due"]
+    assert {name: rest for name, *rest in done if name != "echo"} == {
+        "double": [42],
+        "flaky": [[2, True, 7], "builtins.OSError"],
     }
-    failed = sorted(error.rpartition(".")[2] for _, _, error in project.events("FAILED"))
-    assert failed == ["OSError", "Reject", "ValueError", "ValueError"]
+    failed = sorted(error.rpartition(".")[2] for *_, error in project.events("FAILED"))
+    assert failed == ["OSError", "Reject", "Reject", "ValueError", "ValueError"]
     assert (len(project.events("READY")), len(project.events("RUNNING"))) == (14, 15)
     errors = sorted(each.dead_letter_error.partition(":")[0] for each in dead.peek())
-    assert errors == [*["Reject"] * 7, "ValueError"]
+    assert errors == [*["Reject"] * 8, "ValueError"]
     assert [each.json()["task"] for each in client.queue("mail").peek()] == ["shop.tasks.stuck"]
     assert not (project.folder / "imported").exists()
     assert [each.until_ms for each in queue.peek()] == [4_102_444_800_000]
+
+
+def test_results_have_what_django_defines(project):
+    project.start("-m", "django", "plait_worker")
+    project.run("""
+from django.conf import settings
+from django.test import override_settings
+from time import sleep
+import plait.blocking
+
+def finished(result):
+    while not result.is_finished:
+        sleep(0.02)
+        result.refresh()
+    return result
+
+def classes(result):
+    return [error.exception_class for error in result.errors]
+
+done = finished(echo.using(priority=3).enqueue(value={"text": chr(0x44F)}))
+for result in done, echo.get_result(done.id), asyncio.run(echo.aget_result(done.id)):
+    assert (result.status, result.return_value) == ("SUCCESSFUL", {"text": chr(0x44F)})
+    assert (result.id, result.args, result.kwargs) == (done.id, [], {"value": {"text": chr(0x44F)}})
+    assert (result.attempts, result.errors, result.task.priority) == (1, [], 3)
+    assert result.enqueued_at - timedelta(milliseconds=1) <= result.started_at <= result.finished_at
+
+retried = finished(flaky.enqueue())
+assert (retried.status, retried.attempts, classes(retried)) == ("SUCCESSFUL", 2, [OSError])
+assert all(retried.worker_ids) and 'raise OSError("once")' in retried.errors[0].traceback
+failed = finished(fail.enqueue(False))
+assert (failed.status, failed.attempts, classes(failed)) == ("FAILED", 2, [ValueError, ValueError])
+pytest.raises(ValueError, lambda: failed.return_value)
+assert "cannot store the result" in finished(not_json.enqueue()).errors[0].traceback
+
+later = echo.using(run_after=datetime(2100, 1, 1, tzinfo=UTC)).enqueue(1)
+later.refresh()
+assert (later.status, later.attempts, later.started_at) == ("READY", 0, None)
+plait.blocking.connect().queue("default").cancel(later.id)
+assert (finished(later).status, classes(later)) == ("FAILED", [plait.JobCancelled])
+
+pytest.raises(TaskResultMismatch, flaky.get_result, done.id)
+wrong = "0" * 16
+for unknown in "", "7", done.id[:-16] + wrong, done.id.replace("default", "default.dead"), "mail:9:0:" + wrong:
+    pytest.raises(TaskResultDoesNotExist, echo.get_result, unknown)
+with override_settings(TASKS={"default": settings.TASKS["default"] | {"QUEUES": ["default", "q" * 200]}}):
+    result = echo.using(queue_name="q" * 200).enqueue(1)
+    assert len(result.id) < 64 and echo.get_result(result.id).task.queue_name == "q" * 200
+""")
 
 
 def test_task_is_acknowledged_only_if_it_has_run(project, client):
@@ -290,7 +338,6 @@ from django.test import override_settings
 import plait.blocking
 
 result = echo.enqueue("deleted")
-pytest.raises(NotImplementedError, result.refresh)
 pytest.raises(TypeError, echo.enqueue, object())
 pytest.raises(ValueError, echo.enqueue, float("nan"))
 pytest.raises(ValueError, echo.enqueue, os.fsdecode(b"caf\\xe9"))
@@ -315,6 +362,7 @@ address = "%s:%d" % closed.getsockname()
 with options(ADDRESS=address, DEADLINE_S=0.2), pytest.raises(plait.Unavailable, match=r"0\\.2 s"):
     echo.enqueue(1)
 plait.blocking.connect().delete("default")
+pytest.raises(TaskResultDoesNotExist, result.refresh)
 with override_settings(USE_TZ=False):
     echo.using(run_after=datetime(2100, 1, 1, 9)).enqueue("naive")
 namespace = os.environ["PLAIT_NAMESPACE"]
@@ -338,5 +386,5 @@ def test_gunicorn_workers_enqueue_after_the_master_has(project, client):
         project.start("-m", "gunicorn", *arguments, "wsgi", pass_fds=[listener.fileno()])
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
         ids = [urllib.request.urlopen(url, timeout=HANG_S).read().decode() for _ in range(10)]
-    first, *rest = [each.json() for each in client.queue("default").peek()]
-    assert (first["args"], [each["id"] for each in rest]) == (["master"], ids)
+    assert [each.json()["args"] for each in client.queue("default").peek()] == [["master"], *[["child"]] * 10]
+    assert [each.id for each in client.queue("default").jobs()][1:] == ids
