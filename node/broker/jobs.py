@@ -29,7 +29,7 @@ from plait.wire.batch import read_headers
 from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError, Unavailable
 from plait.wire.headers.dead_letters import read_deaths
 from plait.wire.headers.jobs import NONCE, JobId, check_value, origin_header
-from plait.wire.jobs import STATUSES, UNFINISHED, JobPage, JobReport
+from plait.wire.jobs import STATUSES, UNFINISHED, Effect, JobPage, JobReport
 from plait.wire.native.fields import I63_MAX
 from replication.runtime.promise import Promise, rejected
 
@@ -78,11 +78,20 @@ class JobService(BrokerService):
         command = IdempotentCommandRpc(job_commands.cancel(report.latest_offset))
         was_discarded = await self._call(job, command).wait()
         try:
-            return await self.get(job).wait()
+            after = await self.get(job).wait()
         except NotFound:  # only jobs are remembered
-            if was_discarded or report.status == "running":
-                return replace(report, status="cancelled" if was_discarded else "running", is_cancelling=True)
+            if was_discarded:
+                return replace(report, status="cancelled", due_ms=0, effect="cancelled")
+            if report.status == "running":
+                return replace(report, is_cancelling=True, effect="notified")
             raise
+        if was_discarded or after.status == "cancelled":
+            return replace(after, effect="cancelled")
+        if after.is_cancelling:
+            return replace(after, effect="notified")
+        if after.status in UNFINISHED:
+            raise InUse("the message is in an open transaction, or is being moved; nothing was cancelled")
+        return after
 
     @spawned("retry job")
     async def retry(self, job: JobId, namespace: str, may_write: Callable[[str], None]) -> JobReport:
@@ -91,19 +100,25 @@ class JobService(BrokerService):
         `may_write` gets the key of the queue or topic that the message goes to, and raises if that is refused.
         """
         report = await self._once_moved(job)
+        effect: Effect
         if report.status in ("scheduled", "retrying") and report.due_ms:
+            may_write(job.queue)
             await self._call(job, IdempotentCommandRpc(job_commands.hasten(report.latest_offset))).wait()
+            effect = "hastened"
         elif report.status in ("failed", "cancelled", "expired"):
             may_write(job.queue)
             await self._run_again(job._replace(offset=report.offset, check=report.check), report)
+            effect = "requeued"
         elif report.status != "done" and not job.check and (source := await self._source_of(job)):
             may_write(source)
             await self._redrive_one(job, RedriveSpec(origin=source, namespace=namespace))
-            return replace(report, status="waiting")
+            return replace(report, status="waiting", effect="redriven")
+        else:
+            return report
         try:
-            return await self.get(job).wait()
+            return replace(await self.get(job).wait(), effect=effect)
         except NotFound:  # a plain message may be consumed at once
-            return replace(report, status="waiting", due_ms=0)
+            return replace(report, status="waiting", due_ms=0, effect=effect)
 
     async def _once_moved(self, job: JobId) -> JobReport:
         for _ in range(WAIT_MS // POLL_MS):

@@ -395,6 +395,8 @@ class PartitionLeader:
                 else:
                     self._replica.when_confirmed(message, lambda: self._fetches.fetch(message, now_ns))
             case Locate():
+                if self._replica.topic.kind == "queue":  # it delivers past an open transaction
+                    message.uncommitted = True
                 self._replica.when_confirmed(message, lambda: self._fetches.locate(message))
             case Attach():
                 self._attach(message)

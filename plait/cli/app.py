@@ -25,6 +25,7 @@ COMMANDS = {
     ),
     "topic": ("plait.cli.commands.topic:app", "Manage topics."),
     "queue": ("plait.cli.commands.queue:app", "Manage queues and their messages."),
+    "job": ("plait.cli.commands.job:app", "List, show, cancel and retry jobs."),
     "exchange": ("plait.cli.commands.exchange:app", "Manage exchanges and publish to them."),
     "policy": ("plait.cli.commands.policy:app", "Manage settings by name pattern."),
     "quota": ("plait.cli.commands.quota:app", "Limit what a user or namespace may use."),

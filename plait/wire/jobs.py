@@ -12,6 +12,8 @@ from msgspec import Struct
 JobStatus = Literal["scheduled", "waiting", "running", "retrying", "done", "failed", "cancelled", "expired"]
 STATUSES: tuple[JobStatus, ...] = get_args(JobStatus)
 UNFINISHED: tuple[JobStatus, ...] = ("scheduled", "waiting", "running", "retrying")
+Effect = Literal["none", "cancelled", "notified", "hastened", "requeued", "redriven"]
+"""What a cancel or a retry has done."""
 
 
 class Outcome(Struct, array_like=True, omit_defaults=True, gc=False):
@@ -74,6 +76,8 @@ class JobReport(Struct):
     """The message's value, if details were asked for."""
     result: bytes | None = None
     """As JSON, if it was asked for."""
+    effect: Effect = "none"
+    """In the answer to a cancel or a retry, what that request has done."""
 
 
 class JobPage(Struct):

@@ -10,7 +10,10 @@ from gateways.http.api.call import BODY_METHODS, PREFIX, Endpoint, Json, Routes
 from gateways.http.api.responses import Error
 from plait.version import __version__
 
-WIDE_INTEGERS = ("timestamp_ms", "published_ms", "expires_at_ms", "until_ms", "lease_id", "committed", "priority")
+WIDE_INTEGERS = (
+    *("timestamp_ms", "published_ms", "expires_at_ms", "until_ms", "enqueued_ms", "started_ms", "due_ms"),
+    *("lease_id", "committed", "priority"),
+)
 """Response fields that can exceed 2^53 - 1, and are strings then."""
 NAMESPACE = {
     "name": "namespace",

@@ -16,6 +16,8 @@ from node.broker import results
 from node.broker.auth.permissions import UserPermissions
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from node.broker.overview import results as overview
+from plait.browsing.jobs import OMITTED_FIELDS
+from plait.wire.jobs import Effect, JobReport
 
 T = TypeVar("T")
 
@@ -241,6 +243,10 @@ Trace = _variant("Trace", results.MessageTrace, message=Message | None, events=l
 _Lease = _variant("LeasedRange", _merged("Lease", results.PendingRange, Holder), partition=int)
 Leases = _struct_with_list("Leases", "ranges", _Lease, after=str | None, unavailable=list[int])
 Redrive = _struct_with_list("Redrives", "partitions", _variant("RedriveProgress", results.RedriveProgress))
+Job = _variant("Job", JobReport, without=OMITTED_FIELDS, id=str, queue=str)
+Jobs = _struct_with_list("Jobs", "jobs", Job, after=str | None)
+JobDetail = _variant("JobDetail", Job, arguments=Bytes | None, result=Bytes | None, denied=dict[str, str])
+ChangedJob = _variant("ChangedJob", Job, effect=Effect, summary=str)
 
 
 def page(item: Any) -> Any:

@@ -12,6 +12,7 @@ import { Audit } from "./pages/audit.js";
 import { Connections } from "./pages/connections.js";
 import { Exchange, Exchanges } from "./pages/exchanges.js";
 import { Group, Groups } from "./pages/groups.js";
+import { Job, Jobs } from "./pages/jobs.js";
 import { Login } from "./pages/login.js";
 import { Nodes } from "./pages/nodes.js";
 import { Overview } from "./pages/overview.js";
@@ -30,6 +31,8 @@ const PAGES = new Map([
   ["overview", Overview],
   ["queues", Queues],
   ["queues/*", Queue],
+  ["jobs", Jobs],
+  ["jobs/*", Job],
   ["topics", Topics],
   ["topics/*", Topic],
   ["topics/*/subscriptions/*", Subscription],

@@ -68,6 +68,8 @@ class Denials:
             pause=self._right_check("alter_configs", name),
             purge=check_purge,
             redrive=read,
+            cancel=partial(session.jobs.cancel_key, name),
+            retry=lambda: (read(), write()),
             restore=session.backup.require_access,
         )
 

@@ -17,9 +17,13 @@ class SessionJobs(GuardedService):
     def page(self, name: str, start: tuple[int, int], limit: int, task: str, status: str) -> Promise[JobPage]:
         return self._broker.jobs.page(self._guard.key("read", name), start, limit, task, status)
 
-    def cancel(self, job: JobId) -> Promise[JobReport]:
-        key = self._guard.key("read", job.queue)
+    def cancel_key(self, name: str) -> str:
+        key = self._guard.key("read", name)
         self._guard.check_acl("topic", "delete", key)  # raises only if a Kafka ACL denies deleting
+        return key
+
+    def cancel(self, job: JobId) -> Promise[JobReport]:
+        key = self.cancel_key(job.queue)
         with self._guard.log("cancel message", key, partition=job.partition, offset=job.offset) as audited:
             return audited.follow(self._broker.jobs.cancel(job._replace(queue=key)))
 

@@ -61,7 +61,16 @@ class JobReader:
         return await self._describe(record, wanted)
 
     async def find(self, offset: int, check: str) -> Record | None:
-        """Return the newest record of the job whose id has `offset`, which may be a copy."""
+        """Return the newest record of the job whose id has `offset`, which may be a copy.
+
+        Without `check`, the record at `offset` says which job is meant. The copies that name this offset may be
+        those of other jobs, which came from another queue.
+        """
+        if not check:
+            record = await self._read(offset)
+            if record is None or status.delivery_state(self._state, offset) is not None:
+                return record
+            return await self.find(first_offset(dict(record.headers), self._partition, offset), _check_of(record))
         candidates = [offset]
         if self._state.jobs is not None and offset not in self._state.jobs.unfinished:
             copies = status.notes_of(self._state, offset, Kind.CONTINUED)
@@ -71,7 +80,7 @@ class JobReader:
             candidates += [copy.pointer for copy in reversed(status.notes_of(self._state, offset, Kind.CONTINUED))]
         for candidate in candidates:
             record = await self._read(candidate)
-            if record is not None and check in ("", _check_of(record)):
+            if record is not None and check == _check_of(record):
                 return record
         return None
 
@@ -103,12 +112,13 @@ class JobReader:
     async def _describe(self, record: Record, wanted: Wanted) -> JobReport | None:
         state = self._state
         offset = record.offset
+        is_job = state.jobs is not None and offset in state.jobs.kept  # a job's dead letter has its headers too
         report = JobReport(
             partition=self._partition,
-            offset=first_offset(dict(record.headers), self._partition, offset),
+            offset=first_offset(dict(record.headers), self._partition, offset) if is_job else offset,
             check=_check_of(record),
             latest_offset=offset,
-            task=_task_of(record),
+            task=_task_of(record) if is_job else "",
             status="waiting",
             attempts=0,
             enqueued_ms=record.timestamp_ms,

@@ -123,7 +123,7 @@ class Exporter:
         await self._write(self._encoder.first_line(Start(name, before.partitions)))
         with Progress("exporting", None) as progress:
             for partition, bound in enumerate(bounds):
-                # `bound` ends at the first open transaction, but a queue also delivers the messages after it.
+                # On a node of 0.5.0, `bound` ends at the first open transaction, which a queue delivers past.
                 end = max(bound.end, before.details["partitions_detail"][partition]["end"])
                 scan = PartitionScan(partition, bound.start, end, UNREAD, False, PEEK_MESSAGES_MAX)
                 while not scan.is_done:

@@ -40,6 +40,11 @@ def describe_content(record: Record) -> list[str]:
     return lines
 
 
+def describe_value(label: str, value: bytes | None) -> list[str]:
+    """Return the lines of a labelled text or JSON document, or none if there is no value."""
+    return [] if value is None else _labelled(label, _lines(_formatted(value), max_bytes=None))
+
+
 def describe_briefly(record: Record) -> list[str]:
     """Return the whole body, then the key and fields."""
     fields = decode_fields(record).shown

@@ -169,15 +169,22 @@ async def change_job(connection: Connection, job: JobId, action: Literal["cancel
 async def list_jobs(
     connection: Connection, queue: str, limit: int, task: str, status: str, after: str | None
 ) -> Page[JobInfo]:
+    page = await list_reports(connection, queue, limit, task, status, after)
+    return Page([info_of(queue, report) for report in page], page.after)
+
+
+async def list_reports(
+    connection: Connection, queue: str, limit: int, task: str, status: str, after: str | None
+) -> Page[JobReport]:
     if type(limit) is not int or limit < 1:
         raise BadRequest(f"limit must be a positive integer, got {limit!r}.")
     await require_jobs(connection)
     start: tuple[int, int] | None = _read_cursor(after)
-    found: list[JobInfo] = []
+    found: list[JobReport] = []
     while start is not None and len(found) < limit:
         request = partial(ListJobs, queue, *start, min(limit - len(found), JOBS_MAX), task, status)
         page = msgpack.decode((await connection.request(request, Ok)).payload, type=JobPage)
-        found += [info_of(queue, report) for report in page.jobs]
+        found += page.jobs
         start = page.after
     return Page(found, None if start is None else "{}:{}".format(*start))
 

@@ -52,7 +52,7 @@ def test_login_permissions_and_logout(page, tmp_path):
         expect(button(page, "Undo purge")).to_be_disabled()
         page.get_by_text("Why some actions are disabled").click()
         expect(page.locator("dt:text-is('Purge') + dd")).to_contain_text("has no read permission on 'orders'")
-        expect(page.locator(".tabs [aria-disabled]")).to_have_text(["Messages", "In flight"])
+        expect(page.locator(".tabs [aria-disabled]")).to_have_text(["Messages", "Jobs", "In flight"])
         page.goto(f"{page.url}?tab=messages")
         expect(notice(page, "Permission denied")).to_be_visible()
 

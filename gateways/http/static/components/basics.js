@@ -75,7 +75,7 @@ export const MenuLink = ({ to, isCurrent, reason, children }) =>
     : html`<a href=${to} aria-current=${isCurrent ? "page" : null}>${children}</a>`;
 
 // The action that a user must be allowed to take to open a tab. Tabs that are not listed are open to all.
-const TAB_ACTIONS = { messages: "browse", leases: "browse" };
+const TAB_ACTIONS = { messages: "browse", jobs: "browse", leases: "browse" };
 
 /** `tabs` maps the values of the page's `tab` parameter to titles. `denied` maps forbidden actions to reasons. */
 export const Tabs = ({ path, query, tabs, current, denied }) => html`

@@ -30,7 +30,7 @@ export function Dialog({ title, wide, onClose, children }) {
  * A form that passes its fields to `action`. It closes on success, and shows the error otherwise. If `preview`
  * finds that messages would be lost, the form shows that, and acts only when it is submitted again unchanged.
  */
-export function FormDialog({ title, verb, wide, destructive, action, preview, onClose, children }) {
+export function FormDialog({ title, verb, dismiss = "Cancel", wide, destructive, action, preview, onClose, children }) {
   // The preview on display: `found` is its result, and `text` is the JSON of the fields that it was made for.
   const [shown, setShown] = useState(null);
   const { submit, busy, error } = useSubmit(async (fields, button) => {
@@ -53,7 +53,7 @@ export function FormDialog({ title, verb, wide, destructive, action, preview, on
           ${shown && html`<${Preview} found=${shown.found} />`}
           <${Failure} error=${error} />
           <div class="row end">
-            <button type="button" onClick=${onClose}>Cancel</button>
+            <button type="button" onClick=${onClose}>${dismiss}</button>
             <button class="primary ${isBad ? "bad" : ""}" disabled=${busy}>${verb}</button>
             ${preview && html`<button name="preview" disabled=${busy}>Preview</button>`}
           </div>

@@ -10,6 +10,7 @@ import { Field, MenuLink } from "./basics.js";
 const SECTIONS = {
   overview: "Overview",
   queues: "Queues",
+  jobs: "Jobs",
   topics: "Topics",
   subscriptions: "Subscriptions",
   groups: "Consumer groups",

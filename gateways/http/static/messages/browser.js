@@ -79,7 +79,8 @@ function progress({ scanned, remaining, after, skipped }, { isLive, isSearch, is
   return `Scanned ${plural(scanned, "message")}; ${after ? `at most ${count(remaining)}` : "none"} left.`;
 }
 
-export function MessageBrowser({ source, isTopic }) {
+/** `queue` is the description of the source, if that is a queue. */
+export function MessageBrowser({ source, isTopic, queue }) {
   const { query } = currentRoute();
   const { state, key, header, text, partition, offset, since_ms, until_ms, message } = query;
   const isLive = Boolean(query.live);
@@ -151,6 +152,7 @@ export function MessageBrowser({ source, isTopic }) {
           key=${message}
           source=${source}
           id=${message}
+          queue=${queue}
           onClose=${() => setQuery({ message: null })}
         />
       `

@@ -58,14 +58,14 @@ function download(bytes, fileName) {
   URL.revokeObjectURL(url);
 }
 
-export function Body({ bytes, fileName }) {
+export function Body({ bytes, fileName, title = "Body" }) {
   const json = bytes.encoding === "text" && formatJson(bytes.data);
   const views = [json && "JSON", bytes.encoding === "text" && "text", "hex"].filter(Boolean);
   const [view, setView] = useState(views[0]);
   const isCut = bytes.truncated || (view === "hex" && bytes.size_bytes > HEX_BYTES_MAX);
   return html`
     <div class="row">
-      <h3>Body</h3>
+      <h3>${title}</h3>
       <span class="muted">
         ${size(bytes.size_bytes)}, ${views[0] === "hex" ? "binary" : views[0]}${isCut && "; only the start is shown"}
       </span>
@@ -78,6 +78,6 @@ export function Body({ bytes, fileName }) {
         html`<button class="link" onClick=${() => download(bytes, fileName)}>Download</button>`
       }
     </div>
-    <pre tabindex="0" aria-label="Body">${view === "hex" ? hexDump(decode(bytes)) : view === "JSON" ? json : bytes.data}</pre>
+    <pre tabindex="0" aria-label=${title}>${view === "hex" ? hexDump(decode(bytes)) : view === "JSON" ? json : bytes.data}</pre>
   `;
 }

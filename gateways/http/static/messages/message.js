@@ -1,4 +1,6 @@
 // One message: its content and, in a queue or shared subscription, its history.
+import { useActions } from "../actions/actions.js";
+import { cancelMessage, retryMessage } from "../actions/jobs.js";
 import { Facts } from "../components/basics.js";
 import { Holder } from "../components/clients.js";
 import { Dialog } from "../components/dialog.js";
@@ -77,8 +79,10 @@ function Content({ message }) {
   `;
 }
 
-/** `id` is "PARTITION:OFFSET". */
-export function MessageDialog({ source, id, onClose }) {
+/** `id` is "PARTITION:OFFSET". Only a message of a `queue` can be cancelled and retried. */
+export function MessageDialog({ source, id, queue, onClose }) {
+  const { button, outlet } = useActions();
+  const buttonOf = (action) => button(action, ["jobs"], { id: `${source[1]}:${id}`, denied: queue.denied });
   const resource = useResource(apiUrl([...source, "messages", ...id.split(":")]), { everyMs: 0 });
   const facts = ({ message, state }) => [
     ["State", state && label(state)],
@@ -105,7 +109,11 @@ export function MessageDialog({ source, id, onClose }) {
           ${found.events && html`<${History} trace=${found} />`}
         `}
       <//>
-      <div class="row end"><button onClick=${onClose}>Close</button></div>
+      ${outlet}
+      <div class="row end">
+        ${queue && resource.data?.message && [retryMessage, cancelMessage].map(buttonOf)}
+        <button key="close" onClick=${onClose}>Close</button>
+      </div>
     <//>
   `;
 }

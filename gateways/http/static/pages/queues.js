@@ -12,6 +12,7 @@ import { BindingsTo } from "../components/bindings.js";
 import { Chart, RateChart } from "../components/chart.js";
 import { QUEUE_COLUMNS } from "../components/columns.js";
 import { Failure, Loaded } from "../components/failure.js";
+import { JobList } from "../components/jobs.js";
 import { ListPage } from "../components/list.js";
 import { Partitions } from "../components/partitions.js";
 import { Discarded, Settings } from "../components/settings.js";
@@ -30,6 +31,7 @@ import { Leases } from "../messages/leases.js";
 const TABS = {
   activity: "Activity",
   messages: "Messages",
+  jobs: "Jobs",
   leases: "In flight",
   consumers: "Consumers",
   bindings: "Bindings",
@@ -81,7 +83,8 @@ function Details({ path, queue, tab }) {
         <${Discarded} counts=${queue.discarded} />
       `
     }
-    ${tab === "messages" && html`<${MessageBrowser} source=${path} />`}
+    ${tab === "messages" && html`<${MessageBrowser} source=${path} queue=${queue} />`}
+    ${tab === "jobs" && html`<${JobList} path=${path} denied=${queue.denied} />`}
     ${tab === "leases" && html`<${Leases} source=${path} />`}
     ${tab === "consumers" && html`<${Consumers} source=${path} />`}
     ${tab === "bindings" && html`<${BindingsTo} path=${path} target=${queue} />`}
