@@ -117,7 +117,10 @@ class JobService(BrokerService):
             return report
         try:
             return replace(await self.get(job).wait(), effect=effect)
-        except NotFound:  # a plain message may be consumed at once
+        except NotFound:
+            if report.task:
+                raise
+            # A plain message may be consumed at once.
             return replace(report, status="waiting", due_ms=0, effect=effect)
 
     async def _once_moved(self, job: JobId) -> JobReport:
@@ -143,14 +146,18 @@ class JobService(BrokerService):
             return None
         header, value = origin_header(job.partition, job.offset)
         query = PeekQuery("", "offset", 0, 0, 1, "", header, value, max(0, report.enqueued_ms), I63_MAX)
+        leaving = None  # it may be from an earlier failure, so that its copy has run already
         while True:
             page = convert(await self._rpc.call(target.groups[0], PeekRpc(query)).wait(), PeekPage)
             for letter in page.messages:
                 nonce = dict(read_headers(letter.headers)).get(NONCE)
-                if check_value(letter.value, nonce, letter.timestamp_ms) == job.check:
+                if check_value(letter.value, nonce, letter.timestamp_ms) != job.check:
+                    continue
+                if letter.state != "dead-letter":
                     return JobId(target.name, 0, letter.offset)
+                leaving = JobId(target.name, 0, letter.offset)
             if page.after is None:
-                return None
+                return leaving
             query = query._replace(offset=page.after[1])
 
     async def _source_of(self, message: JobId) -> str:

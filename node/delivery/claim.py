@@ -28,8 +28,8 @@ def claim(
     """Lease to `consumer` up to `limit` records that other consumers have held for at least `idle_ms`.
 
     If `ranges` is empty, the oldest leases are taken first. `count_delivery` makes the claim a new delivery.
-    Records that have expired or would exceed `max_deliveries` go through `requeue` instead. Returns the leased
-    (first, last, deliveries) runs.
+    Records that have expired, are cancelled or would exceed `max_deliveries` go through `requeue` instead. Returns
+    the leased (first, last, deliveries) runs.
     """
     window = shared.window
     if lease_id in window.leases.by_id:  # a lease id that still holds records gets no more
@@ -50,6 +50,8 @@ def claim(
             leasable = window.attributes.leasable(expired_by_ms, first, last)
         else:
             leasable = [(first, last)]
+        if shared.cancelling is not None:
+            leasable = subtract(leasable, shared.cancelling.within(first, last))
         for low, high in subtract([(first, last)], leasable):  # the records that were left out
             shared.requeue(low, high, state, log_time_ms)
         for low, high in leasable:  # move these from the old lease to the new one

@@ -5,7 +5,16 @@ Rule: a cancelled record is never delivered again. Its holder keeps the lease, a
 
 from __future__ import annotations
 
-from node.delivery.record_state import DELAYED, FREE, HELD, LEASED, READY, UNDELIVERED
+from node.delivery.record_state import (
+    DEAD_LETTER_PENDING,
+    DELAYED,
+    FREE,
+    HELD,
+    LEASED,
+    READY,
+    UNDELIVERED,
+    moving_state,
+)
 from node.delivery.subscription import SharedSubscription
 
 
@@ -31,6 +40,13 @@ def cancel(shared: SharedSubscription, offset: int) -> bool:
     return False
 
 
+def discard_cancelling(shared: SharedSubscription) -> None:
+    """Finish the cancels of leased records, after a restore or a recovery has ended all leases."""
+    for first, last in list(shared.cancelling or ()):
+        for offset in range(first, last + 1):
+            cancel(shared, offset)
+
+
 def hasten(shared: SharedSubscription, offset: int) -> None:
     window = shared.window
     state = window.states.get(offset)
@@ -40,3 +56,6 @@ def hasten(shared: SharedSubscription, offset: int) -> None:
             window.attributes.schedule.remove(offset, offset)
         window.enter(offset, offset, state.with_kind(READY))
         window.lower_end()
+    elif state is not None and state.kind == DEAD_LETTER_PENDING:  # a redrive may put it back, with its delay
+        window.leave(offset, offset, state)
+        window.enter(offset, offset, moving_state(state))

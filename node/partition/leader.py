@@ -439,9 +439,7 @@ class PartitionLeader:
         tap = self._context.tap
         replica = self._replica
         parts = None
-        if (
-            tap is not None and not message.outcomes
-        ):  # only with --testing, whose controls can replace an ack with two commands
+        if tap is not None and not message.outcomes:  # the controls of --testing can split an ack in two
             parts = tap.split_ack(replica.topic.name, replica.group.group, message.command)
         if parts:
             ack, other = parts
@@ -449,7 +447,7 @@ class PartitionLeader:
             for part, on_result in self._dispatcher.soft.split_ack(ack, both):
                 self.proposals.add(part, on_result)
             self.proposals.add(other, both)
-        elif message.outcomes:
+        elif message.outcomes and self._has_any_lease(message.command):
             command = with_outcomes(self._publishes, message.command, message.outcomes)
             self._settle(command, waiter, now_ns)
         elif kind == lease_commands.claim_idle.number:
@@ -460,6 +458,12 @@ class PartitionLeader:
             self._settle(message.command, waiter, now_ns)
         else:
             self.proposals.add(message.command, waiter)
+
+    def _has_any_lease(self, command: list[Any]) -> bool:
+        """Return whether a settle command can have an effect. If not, its outcomes need not be stored."""
+        _, subscription, items, *_ = command
+        leases = self._state.shared[subscription].window.leases.by_id
+        return any(lease_id in leases or self._dispatcher.soft.holds(lease_id) for lease_id, _, _ in items)
 
     def _settle(self, command: list[Any], waiter: Waiter, now_ns: int) -> None:
         """Queue an ack or reject, and free its consumer's credit."""
@@ -816,7 +820,10 @@ class PartitionLeader:
         state = self._state
         if not status.grace_until_ns:
             return 0
-        return status.keeps_until_ns(state.time_index.stored_by_ms(state.start_offset))
+        oldest_ms = state.time_index.stored_by_ms(state.start_offset)
+        if state.jobs is not None and state.jobs.ledger.generations:
+            oldest_ms = min(oldest_ms, state.jobs.ledger.generations[0].began_ms)
+        return status.keeps_until_ns(oldest_ms)
 
     def _deletion_due_ns(self, due_ms: int | None) -> int | None:
         """Return when a deletion that is due at the log time `due_ms` may run, or None if it may not.

@@ -135,7 +135,7 @@ def admission_limits(limits: PartitionLimits, length: LengthLimit | None) -> Par
 class LengthLimiter:
     """Counts a queue partition's ready messages for its leader, and enforces its length limit."""
 
-    __slots__ = ("_drops", "_proposed_sizes", "_state", "credit", "limit", "zero_ttl")
+    __slots__ = ("_drops", "_proposed_outcomes", "_proposed_sizes", "_state", "credit", "limit", "zero_ttl")
 
     def __init__(self, state: PartitionState) -> None:
         self._state = state
@@ -144,6 +144,7 @@ class LengthLimiter:
         """How many more messages the AMQP consumers can take now."""
         self.zero_ttl = ZeroTtlRecords(state)
         self._proposed_sizes = BodySizes()  # of uncommitted records
+        self._proposed_outcomes: Sequence[Range] = ()  # jobs' results and errors, which are not messages
         self._drops: list[QueuedCommand] = []
 
     @property
@@ -155,6 +156,9 @@ class LengthLimiter:
         window = self._shared.window
         waiting_in_window = window.counts[READY]
         never_delivered = max(0, end - window.end)
+        for first, last in self._proposed_outcomes:
+            if self._state.next_offset <= first < end:
+                never_delivered -= last - first + 1
         return max(0, waiting_in_window + never_delivered - window.reserved.count)
 
     def _ready_bytes(self, end: int) -> int:
@@ -173,6 +177,16 @@ class LengthLimiter:
         return proposed + self._shared.window.attributes.sizes.bytes_within(first, last)
 
     # Publishing
+
+    def add_outcomes(self, first: int, last: int) -> None:
+        if self.limit is not None:
+            uncommitted = [(low, high) for low, high in self._proposed_outcomes if low >= self._state.next_offset]
+            self._proposed_outcomes = [*uncommitted, (first, last)]
+
+    def withdraw(self, end: int) -> None:
+        """Forget the batches from `end` on, which were not proposed after all."""
+        self.zero_ttl.truncate(end)
+        self._proposed_outcomes = [(first, last) for first, last in self._proposed_outcomes if first < end]
 
     def measure(self, batch: Buffer, header: BatchHeader) -> list[int]:
         """Return the body size of each record, or nothing if the queue does not limit bytes."""
@@ -258,6 +272,7 @@ class LengthLimiter:
 
     def reset(self) -> None:
         """Forget the drops that were not proposed, because leadership has ended."""
+        self._proposed_outcomes = ()
         while self._drops:
             _, on_result = self._drops.pop()
             on_result(None)  # releases the reserved records

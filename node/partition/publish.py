@@ -362,6 +362,7 @@ class PublishHandler:
         first = self.proposed_next
         self._unleasable.append(first)
         self._propose(Publish(batch, read_header(batch), client="", is_outcomes=True))
+        self.length.add_outcomes(first, self.proposed_next - 1)
         return first
 
     def validator(self, publish: Publish, *, queued: bool) -> Callable[[int], list[OptionRun] | None] | None:
@@ -459,7 +460,7 @@ class PublishHandler:
                     self._producers.withdraw()
             elif publish.header.producer_id >= 0:
                 self._producers.withdraw()
-        self.length.zero_ttl.truncate(self.proposed_next)
+        self.length.withdraw(self.proposed_next)
         self.stream_ids.withdraw(self.proposed_next)
         self.proposals.clear()
 

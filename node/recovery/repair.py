@@ -17,6 +17,7 @@ from cluster.transactions.table import COMMITTED, COMMITTING
 from node.coordinator.group_coordinator import CoordinatorState
 from node.coordinator.kafka.group_offsets import NO_EPOCH
 from node.coordinator.offsets import CommitOffsets, ForgetTopic, encode_command
+from node.delivery import one_record
 from node.delivery.discard_counts import DAMAGED
 from node.delivery.purge import purge
 from node.delivery.record_state import LEASED, returned
@@ -61,6 +62,7 @@ def _end_in_partition(partition: ReplayedPartition, committed: set[tuple[int, in
         state.transactions.end(state.log_time_ms, producer_id, serial, commits, transaction.until_ms)
     # The state machine does this after every command: move any new dead letters to their outboxes.
     for name, shared in state.shared.items():
+        collect_endings(state.jobs, shared, state.log_time_ms)
         if shared.new_dead_letters:
             state.collect_dead_letters(name, state.log_time_ms)
 
@@ -160,6 +162,9 @@ def requeue_leases(state: PartitionState) -> None:
                 # The offsets first..last leave the leased state, and enter the state of a returned record.
                 window.leave(first, last, record)
                 window.enter(first, last, returned(excused, state.log_time_ms))
+        one_record.discard_cancelling(shared)
+        collect_endings(state.jobs, shared, state.log_time_ms)
+    state.discards.collect(state.shared, replicated=True)
 
 
 def newest_catalogue_version(state: PartitionState) -> int:

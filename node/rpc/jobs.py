@@ -9,6 +9,7 @@ import trio
 from msgspec import msgpack
 
 from cluster.model.features import LEVEL_11
+from node.delivery.subscription import Settled
 from node.partition.actor import Partition
 from node.partition.jobs.reader import Wanted
 from node.partition.jobs.requests import JobRequests
@@ -33,6 +34,9 @@ class SettleJobsRpc(SettleReceivedRpc):
 
     def for_retry(self, waited_ms: int) -> Self:
         return self
+
+    def is_conclusive(self, result: Settled) -> bool:
+        return not result.lost  # as in `SettleLeasesRpc`, an earlier attempt may have settled them
 
     def message(self, promise: Promise[Any]) -> Submit:
         return Submit(self.command, promise, self.outcomes)

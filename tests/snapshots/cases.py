@@ -8,14 +8,14 @@ from unittest.mock import patch
 
 from tests.snapshots.logs.catalogue import CatalogueLog
 from tests.snapshots.logs.coordinator import CoordinatorLog
-from tests.snapshots.logs.queues import QueueLog
+from tests.snapshots.logs.jobs import JobLog
 from tests.snapshots.logs.strings import StringsLog
 from tests.snapshots.logs.topics import TopicLog
 from tests.snapshots.machines import MACHINES
 from tests.snapshots.twins import Twin, run_twins
 
 LOGS = {
-    "queue": QueueLog,
+    "queue": JobLog,
     "topic": TopicLog,
     "catalogue": CatalogueLog,
     "coordinator": CoordinatorLog,
@@ -47,6 +47,10 @@ SMALL_SIZES = {
     "node.state.dedup.EXPIRE_IDS_MAX": 1,
     "node.state.forward_dedup.FORWARD_WINDOW": 8,
     "node.state.forward_dedup.SENDERS_MAX": 3,
+    "node.state.jobs.ledger.COUNT_MAX": 3,
+    "node.state.jobs.ledger.GENERATION_BYTES_MIN": 300,
+    "node.state.jobs.ledger.GENERATION_ROWS_MAX": 4,
+    "node.state.jobs.tracker.STALE_REPORTS_MAX": -20,
     "node.state.producers.PRODUCERS_MAX": 4,
     "node.state.redis.request_results.REQUESTS_MAX": 6,
     "node.state.redis.request_results.RESULTS_BYTES_MAX": 200,

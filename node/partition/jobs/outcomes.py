@@ -25,8 +25,8 @@ def with_outcomes(publishes: PublishHandler, command: list[Any], outcomes: Seque
         builder.append(outcome)
     pointer = publishes.propose_outcomes(builder.build())
     pointers = []
-    for _, first, last in items:
-        pointers.append([first, last, pointer])
+    for lease_id, first, last in items:
+        pointers.append([lease_id, first, last, pointer])
         pointer += last - first + 1
     action = _ACTIONS[number]
     delay_ms = arguments[0] if action == "return" else 0

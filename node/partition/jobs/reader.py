@@ -73,11 +73,10 @@ class JobReader:
             return await self.find(first_offset(dict(record.headers), self._partition, offset), _check_of(record))
         candidates = [offset]
         if self._state.jobs is not None and offset not in self._state.jobs.unfinished:
-            copies = status.notes_of(self._state, offset, Kind.CONTINUED)
-            candidates = [*(copy.pointer for copy in reversed(copies)), offset]
+            candidates = [*status.copies_of(self._state, offset), offset]
         elif status.delivery_state(self._state, offset) is not None:
             # After a restore, another job can be at the position in the id of a redriven one.
-            candidates += [copy.pointer for copy in reversed(status.notes_of(self._state, offset, Kind.CONTINUED))]
+            candidates += status.copies_of(self._state, offset)
         for candidate in candidates:
             record = await self._read(candidate)
             if record is not None and check == _check_of(record):
@@ -104,7 +103,7 @@ class JobReader:
 
     async def _has_newer_copy(self, record: Record) -> bool:
         offset = first_offset(dict(record.headers), self._partition, record.offset)
-        if not status.notes_of(self._state, offset, Kind.CONTINUED):
+        if not status.copies_of(self._state, offset):
             return False
         newest = await self.find(offset, _check_of(record))
         return newest is not None and newest.offset != record.offset
@@ -129,10 +128,10 @@ class JobReader:
         failures = status.notes_of(state, offset, Kind.ATTEMPT_FAILED)
         if ending is not None:
             status.describe_ended(report, ending, delivery)
-        elif delivery is not None:
-            status.describe_unfinished(state, report, delivery)
-        else:
+        elif delivery is None or (report.task and status.is_forgotten_dead_letter(state, offset, delivery)):
             return None
+        else:
+            status.describe_unfinished(state, report, delivery)
         await self._add_failures(report, failures[-FAILURES_MAX if wanted.details else -1 :], ending)
         if ending is not None and ending.kind == Kind.DONE and ending.pointer != NO_POINTER:
             outcome = await self._outcome(ending.pointer)

@@ -20,7 +20,6 @@ from node.partition.publish import RESTORE_RETRY_MS, Publish
 from node.records.cache import RecordCache
 from node.state.commands import lease_expiry
 from node.state.dead_letter_outbox import kept_headers
-from node.state.jobs.rows import Kind
 from node.state.machine import PartitionState
 from node.structures.ranges import Range
 from plait.wire.batch import BatchBuilder, Record, read_header
@@ -95,11 +94,11 @@ class JobRequests:
         """Publish a copy of the ended job at `latest_offset`, unless that has been done since it was looked up."""
         await self._confirm()
         state = self._replica.state
-        copies = status.notes_of(state, offset, Kind.CONTINUED)
+        copies = status.copies_of(state, offset)
         record = await self._reader().find(offset, check)
         pending = self._retries.get(latest_offset)
         if pending is None:
-            is_unchanged = copies == status.notes_of(state, offset, Kind.CONTINUED)
+            is_unchanged = copies == status.copies_of(state, offset)
             if record is None or record.offset != latest_offset or not is_unchanged:
                 return
             pending = self._retries[latest_offset] = self._publish_copy(record)

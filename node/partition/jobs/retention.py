@@ -12,6 +12,8 @@ from node.state.jobs.ledger import Ledger
 from plait.wire.errors import PlaitError
 
 RETRY_MS = 1_000
+KEEP_MS_MIN = 1_000
+"""The link to an unfinished copy is renewed each time that it would be forgotten, which takes a log entry."""
 
 
 class JobRetention:
@@ -50,4 +52,4 @@ def _limits(queue: Topic) -> tuple[int, int]:
     """Return the time, and one partition's share of the size."""
     settings = queue.settings
     assert isinstance(settings, QueueSettings), "only a queue has jobs"
-    return settings.keep_jobs_ms, settings.keep_jobs_bytes // len(queue.groups)
+    return max(settings.keep_jobs_ms, KEEP_MS_MIN), settings.keep_jobs_bytes // len(queue.groups)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import merge
+from operator import attrgetter
 
 from node.delivery.record_state import (
     DEAD_LETTER_PENDING,
@@ -58,7 +59,18 @@ def notes_of(state: PartitionState, offset: int, kind: Kind) -> list[Fact]:
     jobs = state.jobs
     if jobs is None:
         return []
-    return [note for note in jobs.ledger.notes(offset) if note.kind == kind and note.pointer in jobs.kept]
+    notes = [note for note in jobs.ledger.notes(offset) if note.kind == kind and note.pointer in jobs.kept]
+    return sorted(notes, key=attrgetter("pointer"))  # a link that outlives its generation moves to the newest
+
+
+def copies_of(state: PartitionState, offset: int) -> list[int]:
+    """Return the offsets of the copies that retries and redrives have made of a job, newest first."""
+    return [note.pointer for note in reversed(notes_of(state, offset, Kind.CONTINUED))]
+
+
+def is_forgotten_dead_letter(state: PartitionState, offset: int, record: RecordState) -> bool:
+    """For a job without an ending, return whether it has had one, and only waits for the dead-letter queue."""
+    return record.kind == DEAD_LETTER_PENDING and state.jobs is not None and offset not in state.jobs.unfinished
 
 
 def unfinished_status(record: RecordState) -> JobStatus:

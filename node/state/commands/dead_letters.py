@@ -49,7 +49,7 @@ def set_target(
         if is_requeued:
             shared.requeue_dead_letters(*offset_range)
             if state.jobs is not None:
-                state.jobs.revive(*offset_range, log_time_ms)
+                state.jobs.revive(*offset_range)
         else:
             shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*offset_range)
 

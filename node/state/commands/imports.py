@@ -259,9 +259,7 @@ def _release(shared: SharedSubscription, outbox: Outbox, log_time_ms: int) -> St
         uncounted = record._replace(excused=record.excused + 1)  # `max_deliveries` ignores excused deliveries
         window.enter(first, last, returned(uncounted, log_time_ms))
         yield
-    for first, last in list(shared.cancelling or ()):
-        for offset in range(first, last + 1):
-            one_record.cancel(shared, offset)
+    one_record.discard_cancelling(shared)
     shared.dropped_now.clear()  # the import keeps this cluster's counts
     # Records that a redrive is moving have the same state as dead letters, but are not in this outbox.
     in_redrive = subtract(normalize(moving), normalize(outbox.ranges()))

@@ -37,12 +37,13 @@ def settle_jobs(
 ) -> Settled:
     """Ack, return or reject leased jobs, and link each to the record that has its outcome.
 
-    Each of `outcomes` is (first offset, last offset, the offset of the first one's outcome).
+    Each of `outcomes` is (lease id, first offset, last offset, the offset of the first one's outcome).
     """
     shared = state.shared[subscription]
-    pointers = {
-        offset: pointer + offset - first for first, last, pointer in outcomes for offset in range(first, last + 1)
-    }
+    pointers: dict[int, int] = {}
+    for lease_id, first, last, pointer in outcomes:  # an attempt that has lost its lease may be among them
+        for low, high, _record in shared.window.leased_runs(lease_id, first, last, lost=[]):
+            pointers.update((offset, pointer + offset - first) for offset in range(low, high + 1))
     if action == "ack":
         settled = shared.ack(log_time_ms, items)
         collect_endings(state.jobs, shared, log_time_ms, pointers=pointers)

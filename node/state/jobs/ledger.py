@@ -1,6 +1,7 @@
 """Remembers how jobs ended, and where their results and errors are, until the oldest are forgotten.
 
-Rows are collected in *generations*, which are forgotten whole and oldest first. Only the newest one changes.
+Rows are collected in *generations*, which are forgotten whole and oldest first. Only the newest one is changed in
+place. A job has at most one ending.
 """
 
 from __future__ import annotations
@@ -46,8 +47,9 @@ class Generation:
     def facts(self, rows: Rows, offset: int) -> list[Fact]:
         found = []
         for row in rows.covering(offset):
-            pointer = NO_POINTER if row.pointer == NO_POINTER else row.pointer + offset - row.first
-            found.append(Fact(Kind(row.kind), pointer, row.attempts, self.began_ms + row.elapsed_ms))
+            found.append(
+                Fact(Kind(row.kind), row.pointer_of(offset), row.attempts, self.began_ms + row.elapsed_ms)
+            )
         return found
 
     def records(self) -> list[Range]:
@@ -95,6 +97,13 @@ class Ledger:
     def add_outcomes(self, first: int, count: int, size_bytes: int, log_time_ms: int) -> None:
         self._newest(log_time_ms, size_bytes).outcomes.add(Row(first, count, Kind.DONE, NO_POINTER, 0, 0))
 
+    def remove_endings(self, first: int, last: int) -> None:
+        for at, generation in enumerate(self.generations):
+            if generation.endings.overlaps(first, last):
+                changed = Generation.restored(generation.snapshot())  # a snapshot in progress has the original
+                changed.endings.remove(first, last)
+                self.generations[at] = changed
+
     def ending(self, offset: int) -> Fact | None:
         for generation in reversed(self.generations):
             if generation.endings.covering(offset):
@@ -102,7 +111,7 @@ class Ledger:
         return None
 
     def notes(self, offset: int) -> list[Fact]:
-        """Return a job's failed attempts and copies, oldest first."""
+        """Return a job's failed attempts and copies."""
         found = []
         for generation in self.generations:
             if len(generation.notes):
@@ -113,7 +122,7 @@ class Ledger:
         """Yield the sorted offsets, from `offset` on, of the jobs that ended in some ways. Add none meanwhile."""
         return merge(*(generation.endings.ranges(offset, kinds) for generation in self.generations))
 
-    def begin_generation(self, log_time_ms: int) -> None:
+    def _begin_generation(self, log_time_ms: int) -> None:
         if self.generations:  # an array that has grown has spare room, and its copy has none
             self.generations[-1] = Generation.restored(self.generations[-1].snapshot())
         self.generations.append(Generation(log_time_ms))
@@ -149,7 +158,7 @@ class Ledger:
     def _newest(self, log_time_ms: int, size_bytes: int) -> Generation:
         """Return the generation for a new row, which adds `size_bytes` to it."""
         if not self.generations or self._is_complete(self.generations[-1], log_time_ms):
-            self.begin_generation(log_time_ms)
+            self._begin_generation(log_time_ms)
         generation = self.generations[-1]
         generation.latest_ms = max(generation.latest_ms, log_time_ms)
         generation.size_bytes += size_bytes

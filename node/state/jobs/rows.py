@@ -51,6 +51,9 @@ class Row(NamedTuple):
     elapsed_ms: int
     """Since the start of the table's generation."""
 
+    def pointer_of(self, offset: int) -> int:
+        return NO_POINTER if self.pointer == NO_POINTER else self.pointer + offset - self.first
+
 
 class Rows:
     __slots__ = ("_columns", "_counts", "_firsts", "_kinds")
@@ -66,6 +69,23 @@ class Rows:
         at = bisect_right(self._firsts, row.first)
         for column, value in zip(self._columns, row, strict=True):
             column.insert(at, value)
+
+    def overlaps(self, first: int, last: int) -> bool:
+        stop = bisect_right(self._firsts, last)
+        return stop > 0 and self._firsts[stop - 1] + self._counts[stop - 1] > first
+
+    def remove(self, first: int, last: int) -> None:
+        """Remove the facts about first..last, and keep those about their neighbours."""
+        while self.overlaps(first, last):
+            at = bisect_right(self._firsts, last) - 1
+            row = self._row(at)
+            for column in self._columns:
+                del column[at]
+            end = row.first + row.count
+            if row.first < first:
+                self.add(row._replace(count=first - row.first))
+            if end > last + 1:
+                self.add(row._replace(first=last + 1, count=end - last - 1, pointer=row.pointer_of(last + 1)))
 
     def covering(self, offset: int) -> list[Row]:
         """Return an offset's rows, oldest first. Rows may overlap only if each has a count of 1."""

@@ -99,11 +99,11 @@ class JobTracker:
         for offset in keys_within(self.progress, first, last):
             del self.progress[offset]
 
-    def revive(self, first: int, last: int, log_time_ms: int) -> None:
+    def revive(self, first: int, last: int) -> None:
         """Take back the end of jobs whose dead letters are requeued instead of moved."""
         for low, high in self.kept.within(first, last):
             self.unfinished.add(low, high)
-            self.ledger.begin_generation(log_time_ms)  # a generation has only one ending for a job
+            self.ledger.remove_endings(low, high)
 
     def report_progress(self, window: InflightWindow, offset: int, lease_id: int, report: str) -> None:
         if offset in self.unfinished:
@@ -121,16 +121,14 @@ class JobTracker:
         """Forget the oldest generation, except for the links to copies that are still known."""
         oldest = self.ledger.pop_oldest()
         for first, last in oldest.records():
-            for low, high in self.unfinished.missing(first, last):
-                self.kept.remove(low, high)
+            assert not self.unfinished.within(first, last), "an unfinished job has no ending"
+            self.kept.remove(first, last)
         for row in oldest.notes.of_kind(Kind.CONTINUED):
             if row.pointer in self.kept:
                 self.ledger.add_note(row.first, Fact(Kind.CONTINUED, row.pointer, 0, log_time_ms))
 
     def snapshot(self) -> Steps[list[Any]]:
-        """Capture the state now, and encode it in steps. The list is empty if no job is known."""
-        if not (self.kept or self.ledger.generations):
-            return gather_steps([])
+        """Capture the state now, and encode it in steps."""
         return gather_steps(
             [
                 pack(self.unfinished.frozen().edges),

@@ -73,6 +73,21 @@ async def test_clock_that_is_corrected_within_the_grace_period_deletes_nothing(m
 
 
 @on_one_machine
+async def test_the_grace_period_keeps_ended_jobs_also_behind_newer_messages(machine):
+    async with machine.running() as client:
+        queue = await client.queue("tasks")
+        job = await queue.publish("{}", headers={"plait.task": "work"})
+        await queue.cancel(job)
+        machine.set_error(10 * DAY_MS)
+        await trio.sleep(GRACE_S / 4)
+        await queue.publish("newer")
+        await trio.sleep(GRACE_S / 4)
+        machine.set_error(0)
+        await trio.sleep(2 * GRACE_S)
+        assert (await queue.job(job)).status == "cancelled"
+
+
+@on_one_machine
 async def test_step_while_running_and_its_correction_delete_nothing(machine):
     async with machine.running() as client:
         await store_aging_data(machine, client)

@@ -228,3 +228,23 @@ def test_a_withdrawn_batch_does_not_pass_its_ttl_of_zero_to_the_next():
     assert queue.publish([1], ttl_ms=1).error is not None
     queue.group.full = False
     assert [queue.publish([1]).error is None for _ in range(2)] == [True, False]
+
+
+def test_uncommitted_results_take_up_no_room():
+    queue = AmqpQueue({"x-max-length": 1, "x-overflow": "reject-publish"})
+    queue.publish([1])
+    queue.consume(prefetch=1)
+    queue.commit()
+    queue.partition.post(Submit([Command.ACK, QUEUE_SUBSCRIPTION, queue.held], outcomes=[b"result"]))
+    queue.turn()
+    fitting, surplus = queue.publish([1]), queue.publish([1, 1, 1])
+    queue.commit()
+    assert (fitting.error, surplus.error is None) == (None, False)
+
+
+def test_outcomes_under_an_ended_lease_are_not_stored():
+    queue = AmqpQueue({})
+    ack = Submit([Command.ACK, QUEUE_SUBSCRIPTION, [(7, 0, 0)]], outcomes=[b"result"])
+    queue.partition.post(ack)
+    queue.commit()
+    assert (ack.promise.value.lost, queue.state.next_offset) == ([(0, 0)], 0)
