@@ -127,7 +127,8 @@ TIERING = "tiering"
 FAIRNESS = "fairness"
 CREDIT = "credit"
 RATES = "rates"
-SINGLE_WORKLOADS = (TIERING, FAIRNESS, CREDIT, RATES)
+JOBS = "jobs"
+SINGLE_WORKLOADS = (TIERING, FAIRNESS, CREDIT, RATES, JOBS)
 """Each stands for the gateways layer with only that workload."""
 LONG_MS: Mapping[str, tuple[int, int]] = {
     "lossy": (300, 2_500),
@@ -339,6 +340,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload=CREDIT)
     if layer == "gateways" and seed % 67 == 66:
         return replace(shape, workload=RATES)
+    if layer == "gateways" and seed > 50 and seed % 7 == 3:
+        return replace(shape, workload=JOBS)
     if layer == "gateways" and seed > 100 and seed % 10 == 1:
         return replace(shape, workload="wide fanout" if seed % 20 == 1 else "temporary queues")
     if layer == "gateways":

@@ -195,6 +195,13 @@ STATES = {
     ),
     "credit": ("undelivered lease requeued", "crash with several messages", "partition added to a consumer"),
     "rates": ("permit lent by another leader", "key held back while another is served"),
+    "jobs": (
+        "unique job repeated",
+        "running job cancelled",
+        "job run again",
+        "callback released",
+        "job forgotten",
+    ),
     "fairness": ("backlog overtaken", "retry delayed", "tenant's message dead-lettered"),
     "tiering": (
         "archived record read",

@@ -28,6 +28,7 @@ from tests.sim.cluster.gateways.credit import Credit
 from tests.sim.cluster.gateways.dead_letter_targets import DeadLetterTargets
 from tests.sim.cluster.gateways.fair_queues import FairQueues
 from tests.sim.cluster.gateways.final_answers import FinalAnswers
+from tests.sim.cluster.gateways.jobs import Jobs
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
 from tests.sim.cluster.gateways.logins import Logins
@@ -79,6 +80,7 @@ WORKLOADS = {
     "scheduled moves": ScheduledMoves,
     "placement": Placement,
     "credit": Credit,
+    "jobs": Jobs,
     "rates": RateLimits,
 }
 
@@ -172,11 +174,12 @@ class GatewayEnding(Ending):
 
 @contextmanager
 def unwatched_dispatch() -> Iterator[None]:
-    """Undo the stand-ins that check the lease rules of SDK consumers, and scale tiers down to a short run."""
+    """Undo the stand-ins that check the lease rules of SDK consumers, and scale sizes down to a short run."""
     with (
         patch("plait.tools.backup.archive.tiers.offers.APPEND_EXTENTS", 3),
         patch("plait.tools.backup.archive.tiers.span_lists.SPAN_EXTENTS", 3),
         patch("plait.tools.backup.archive.upkeep.sweep.DEAD_BYTES_MIN", 0),
+        patch("node.state.jobs.ledger.GENERATION_BYTES_MIN", 500),
         patch("node.records.archive_cache.CACHE_BYTES", 150_000),
         patch("node.records.archive_cache.LATENCY_MS_PER_DOWNLOAD", 0.2),
         patch.object(node.partition.actor, "Dispatcher", Dispatcher),
