@@ -7,12 +7,14 @@ from functools import partial
 
 from cluster.auth.producer_ids import bind_producer_id
 from cluster.catalogue.topics import Topic
+from cluster.model.features import LEVEL_11
 from cluster.model.topic_settings import is_compacted
 from node.broker.resolver import NameResolver
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.partition.context import TargetPartition
 from node.partition.mailbox import Published
 from node.partition.publish import PUBLISH_WAIT_MS
+from node.records.delivery_options import parse_options, refusal
 from node.records.origins import Origin
 from node.records.validation import BatchValidator, batch_limits, check_batch, valid_timestamps
 from node.routing.ordered_publisher import OrderedPublisher
@@ -22,7 +24,7 @@ from node.routing.publish_merger import PublishMerger
 from node.rpc.queues import FindOriginalsRpc, Originals
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, read_header, validate
-from plait.wire.errors import BatchInvalid, NotFound, Overloaded, PlaitError
+from plait.wire.errors import FEATURE_LEVEL, BatchInvalid, NotFound, Overloaded, PlaitError
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, rejected
 
@@ -144,6 +146,8 @@ class Publisher(BrokerService):
             needs_keys=needs_keys,
             origins=origins,
         )
+        if self._catalogue.features < LEVEL_11 and topic.kind == "queue":
+            check = partial(_check_without_jobs, check, header, self._catalogue.level_error(LEVEL_11))
         checked: Promise[Buffer] = self._validator.validate(client, len(batch), header.count, check)
         if flow is not None and isinstance(checked.error, Overloaded):
             # The validator's queue is full. Pause the connection, and queue the batch anyway by passing size 0.
@@ -234,3 +238,21 @@ def publish_dead_letters(
 def _with_allowed_origins(check_origins: CheckOrigins, origins: Iterable[Origin], batch: Buffer) -> Buffer:
     check_origins(origins)
     return batch
+
+
+def _check_without_jobs(
+    check: Callable[[int], Buffer | None], header: BatchHeader, level_error: PlaitError, max_decoded_bytes: int
+) -> Buffer | None:
+    """Like `check`, and refuse jobs. An older leader would store them as plain messages, which no id names."""
+    batch = check(max_decoded_bytes)
+    runs = None if batch is None else parse_options(batch, header, max_decoded_bytes)
+    if runs is None:
+        return None
+    jobs = [run for run in runs if run.job]
+    if not jobs:
+        return batch
+    if level_error.reason != FEATURE_LEVEL:  # the level is about to be activated
+        raise level_error
+    error = refusal(jobs, level_error.message)
+    error.details["reason"] = FEATURE_LEVEL
+    raise error

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from itertools import product
 
-from tests.compat.new_features import fallbacks, refusals
+from tests.compat.new_features import fallbacks, jobs, refusals
 from tests.compat.new_features.fallbacks import Fallback
 from tests.compat.new_features.refusals import Refusal, Sample
 from tests.compat.new_features.routes import Routes
@@ -19,6 +19,8 @@ SAMPLES: list[Sample] = [
     Sample("max_deliver_records_per_s", 5),
     Sample("max_deliver_records_per_s ?with a decimal point", 0.5),
     Sample("max_deliver_records_per_key_per_s", 2),
+    Sample("keep_jobs_ms", 60_000),
+    Sample("keep_jobs_bytes", 1_000_000),
 ]
 """A value for each new setting, key and class of values."""
 NO_SAMPLE = Sample("command", None)
@@ -41,7 +43,11 @@ REFUSED_KEYS = {
 }
 """The routes to a field that holds settings or keys. Each of its new keys is sent by all of them."""
 
-REFUSED: dict[str, list[Refusal]] = {}
+REFUSED: dict[str, list[Refusal]] = {
+    "entry HAS_ATTRIBUTES attributes job ?a job": jobs.ENQUEUE,
+    "rpc JobRpc": jobs.LOOK_UP,
+    "rpc ListJobsRpc": jobs.LIST,
+}
 """The requests for each command that is new as a whole."""
 
 FALLBACKS: dict[Fallback, list[str]] = {
@@ -62,6 +68,13 @@ FALLBACKS: dict[Fallback, list[str]] = {
         f"partition {command} budget_or_loss blame =6"
         for command in ("consumer_gone_step", "due_step", "node_restarted_step")
     ],
+    jobs.work_on_a_job: [
+        "entry HAS_OUTCOMES",
+        "partition report_progress",
+        "partition settle_jobs",
+        "rpc SettleJobsRpc",
+    ],
+    jobs.enqueue_in_django: ["entry HAS_ATTRIBUTES attributes job ?a job"],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
     fallbacks.limit_the_rate: ["rpc BorrowPermitsRpc"],
     fallbacks.postpone: ["partition release delay_ms"],
@@ -88,6 +101,22 @@ NO_CLIENT: dict[str, list[str]] = {
         "partition consumer_gone_step budget_or_loss blame =7",
         "partition due_step budget_or_loss blame =7",
         "partition node_restarted_step budget_or_loss blame =7",
+    ],
+    "A cancel or a retry first looks the message up, and that is refused.": [
+        "partition cancel",
+        "partition hasten",
+        "partition redrive fields offset",
+        "rpc RetryJobRpc",
+    ],
+    "Only a partition that has had jobs asks for it.": [
+        "partition forget_jobs",
+        "partition release_held",
+        "rpc AwaitJobsRpc",
+    ],
+    "No AMQP argument or SQS attribute says how long jobs are kept.": [
+        f"catalogue {command} settings {setting}"
+        for command in ("CreateLocalTopic", "ChangeTopicIf")
+        for setting in ("keep_jobs_ms", "keep_jobs_bytes")
     ],
     "Only a cluster below the floor gets it. See test_full_stop.py.": ["catalogue ActivateWithoutOldNodes"],
 }
