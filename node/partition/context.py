@@ -21,7 +21,7 @@ from node.delivery.inflight_window import WINDOW_LIMIT
 from node.partition.counters import TrafficCounters
 from node.partition.discard_log import DiscardLog
 from node.partition.mailbox import Published
-from node.partition.rate_limits.buckets import Grant, PermitRequest
+from node.partition.permit_requests import Grant, PermitRequest
 from node.raft_groups.leader_hints import LeaderHints
 from node.raft_groups.leader_moves import MoveLeader, move_unrecorded
 from node.records.archive_cache import ArchiveCache

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cluster.model.features import LEVEL_11
 from node.partition.actor import Partition
-from node.partition.rate_limits.buckets import Grant, PermitRequest
+from node.partition.permit_requests import Grant, PermitRequest
 from node.partition.rate_limits.limiter import refuse_all
 from node.rpc.base import PartitionRead, rpc
 

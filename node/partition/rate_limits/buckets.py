@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from itertools import islice
 
-from msgspec import Struct
-
+from node.partition.permit_requests import Grant, PermitRequest
 from replication.runtime.environment import NS_PER_MS
 
 NS_PER_S = 1_000 * NS_PER_MS
@@ -28,23 +27,6 @@ KEY_RETRY_MAX_NS = 30 * NS_PER_S
 LATE_NS = NS_PER_S
 """A partition that is this late for its retry loses its place in the line."""
 HANDED_OVER_KEYS_MAX = 1_000
-
-
-class PermitRequest(Struct, frozen=True):
-    subscription: str
-    is_per_key: bool
-    interval_ns: int
-    """The limit as the requesting partition knows it."""
-    partition: int
-    wanted: dict[bytes, int]
-    unused: dict[bytes, int]
-    """The permits that the partition returns."""
-
-
-class Grant(Struct, frozen=True, array_like=True):
-    permits: int
-    retry_ns: int
-    """How long to wait before asking for more, or 0 if all that were wanted are granted."""
 
 
 class Buckets:

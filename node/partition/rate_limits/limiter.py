@@ -22,7 +22,8 @@ from node.dispatch.consumer import Reservation
 from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
 from node.partition.context import PartitionContext
 from node.partition.handover import SavedBuckets
-from node.partition.rate_limits.buckets import ALL_RECORDS, Buckets, Grant, PermitRequest
+from node.partition.permit_requests import Grant, PermitRequest
+from node.partition.rate_limits.buckets import ALL_RECORDS, Buckets
 from node.partition.rate_limits.permits import Permits
 from node.state.machine import PartitionState
 from node.structures.ranges import Range, subtract

@@ -15,7 +15,7 @@ from heapq import heappop, heappush
 
 from msgspec import Struct
 
-from node.partition.rate_limits.buckets import Grant
+from node.partition.permit_requests import Grant
 from replication.runtime.environment import NS_PER_MS
 
 LOAN_NS = 500 * NS_PER_MS

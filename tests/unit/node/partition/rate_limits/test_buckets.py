@@ -6,8 +6,9 @@ from random import Random
 import pytest
 
 from cluster.model.topic_settings import rate_interval_ns
+from node.partition.permit_requests import Grant, PermitRequest
 from node.partition.rate_limits import buckets as buckets_module
-from node.partition.rate_limits.buckets import NS_PER_S, Buckets, Grant, PermitRequest
+from node.partition.rate_limits.buckets import NS_PER_S, Buckets
 from node.partition.rate_limits.permits import Permits
 from tests.rate_oracle import excess
 
