@@ -5,14 +5,14 @@ from __future__ import annotations
 import cbor2
 
 from cluster.model.features import LEVEL_11
-from cluster.model.level_rules import PLAIN, UNDECLARED, Each, Kind, Kinds, Record, Row, When, level_of, tuple_row
+from cluster.model.level_rules import PLAIN, UNDECLARED, Each, Kind, Kinds, Record, Row, level_of, tuple_row
 from node.delivery.attributes import RecordAttributes
 from node.records import entries
 from node.records.redis.stream_ids import Stamp, Trim
 from node.state.commands.table import COMMAND_LEVELS
 from replication.machine.interface import Proposal
 
-_ATTRIBUTES = tuple_row(RecordAttributes, job=When("a job", bool, LEVEL_11))
+_ATTRIBUTES = tuple_row(RecordAttributes, job=LEVEL_11)
 _STAMP = tuple_row(Stamp, trims=Record(tuple[int, Trim]), program=LEVEL_11)
 BATCH_FLAGS = Kinds(
     {
@@ -54,7 +54,7 @@ def entry_level(proposal: Proposal) -> int:
     if attributes := entries.read_attributes(proposal.payload):
         # A batch may have thousands. A greater value never needs a lower level, so each field's greatest decides.
         greatest = [max(values) for values in zip(*attributes, strict=True)]
-        levels.append(level_of(_ATTRIBUTES, greatest))
+        levels.append(level_of(_ATTRIBUTES, entries.without_unset_fields(RecordAttributes(*greatest))))
     if stamp := entries.read_stamp(proposal.payload):
         levels.append(level_of(_STAMP, cbor2.loads(stamp)))
     return max(levels)

@@ -100,7 +100,7 @@ def encode_batch(
     if attributes:
         version = VERSION_ATTRIBUTES
         flags |= HAS_ATTRIBUTES
-        encoded = cbor2.dumps([list(_without_unset_fields(attrs)) for attrs in attributes])
+        encoded = cbor2.dumps([list(without_unset_fields(attrs)) for attrs in attributes])
         sections = [_LENGTH.pack(len(encoded)), encoded]
     if stamp:
         version = VERSION_ATTRIBUTES
@@ -113,7 +113,7 @@ def encode_batch(
     return b"".join((_ENVELOPE.pack(version, flags, log_time_ms, *forward_id), *sections, *batch_parts))
 
 
-def _without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
+def without_unset_fields(attrs: RecordAttributes) -> Sequence[Any]:
     """Omit the last fields if they are not set."""
     if attrs.job:
         return attrs

@@ -44,7 +44,7 @@ REFUSED_KEYS = {
 """The routes to a field that holds settings or keys. Each of its new keys is sent by all of them."""
 
 REFUSED: dict[str, list[Refusal]] = {
-    "entry HAS_ATTRIBUTES attributes job ?a job": jobs.ENQUEUE,
+    "entry HAS_ATTRIBUTES attributes job": jobs.ENQUEUE,
     "rpc JobRpc": jobs.LOOK_UP,
     "rpc ListJobsRpc": jobs.LIST,
 }
@@ -74,7 +74,7 @@ FALLBACKS: dict[Fallback, list[str]] = {
         "partition settle_jobs",
         "rpc SettleJobsRpc",
     ],
-    jobs.enqueue_in_django: ["entry HAS_ATTRIBUTES attributes job ?a job"],
+    jobs.enqueue_in_django: ["entry HAS_ATTRIBUTES attributes job"],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
     fallbacks.limit_the_rate: ["rpc BorrowPermitsRpc"],
     fallbacks.postpone: ["partition release delay_ms"],
