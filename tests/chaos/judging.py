@@ -84,6 +84,8 @@ class Judge:
         await world.sqs.check(self._tell)
         self._begin("Redis:")
         await world.redis.check(self._tell)
+        self._begin("tasks:")
+        await world.tasks.check(self._tell)
         world.emptied.set()
         self._begin("clients do not leave")
         for machine in world.machines:
@@ -142,6 +144,8 @@ async def remove(world: Round, addresses: Sequence[str], events: Events) -> None
             await client.delete(world.delivery_options.dead_name)
             await client.delete(world.kafka.name)
             for name in (*world.amqp.names, *world.sqs.names, world.redis.name, world.transactions.name):
+                await client.delete(name)
+            for name in world.tasks.names:
                 await client.delete(name)
     except PlaitError as error:
         events.note("delete", error.code, error.message)

@@ -7,6 +7,7 @@
     txn       see transaction_load.py
     sqs       see sqs_load.py
     redis     see redis_load.py
+    tasks     see task_load.py
 
 Each round has its own topic and queue, which bounds the size of the ledgers.
 """
@@ -28,6 +29,7 @@ from tests.chaos.events import Events
 from tests.chaos.kafka_load import KafkaLoad
 from tests.chaos.redis_load import RedisLoad
 from tests.chaos.sqs_load import SqsLoad
+from tests.chaos.task_load import TaskLoad
 from tests.chaos.transaction_load import TransactionLoad
 from tests.chaos.zones import Moves, RackTailer, rack_of
 from tests.history.delivery_options import DELIVERY_PROGRAMS, DeliveryLedger
@@ -155,6 +157,7 @@ class Round:
         self.kafka = KafkaLoad(f"kafka-{number}", events, has_racks, slowdown, access)
         self.transactions = TransactionLoad(f"txn-{number}", seed, events, slowdown, access)
         self.redis = RedisLoad(f"redis-{number}", events, self._moves, slowdown, access)
+        self.tasks = TaskLoad(f"jobs-of-tasks-{number}", seed, events, slowdown, access)
         self.processed: dict[int, int] = {}
         self.grown = 0
         self.sharing = Sharing(events.violation)

@@ -44,6 +44,7 @@ class Report:
     kafka_transactions: int = 0
     sqs_confirmed: int = 0
     redis_confirmed: int = 0
+    jobs_ended: int = 0
     locality: Locality | None = None
     """None if the nodes have no racks."""
     skipped: dict[str, str] = field(default_factory=dict)
@@ -78,6 +79,7 @@ class Report:
             ("Kafka transactions committed", self.kafka_transactions),
             ("SQS messages sent and received", self.sqs_confirmed),
             ("Redis entries added and acked", self.redis_confirmed),
+            ("jobs with the right ending", self.jobs_ended),
             *(self.locality.rows() if self.locality else ()),
             ("lost", sum("is lost" in one or "is gone" in one for one in broken)),
             ("duplicated", sum("is stored at" in one for one in broken)),

@@ -180,6 +180,7 @@ class Chaos:
             world.transactions.start(clients, [box.kafka for box in hosts])
             world.sqs.start(clients, [box.sqs for box in hosts])
             world.redis.start(clients, [box.redis for box in hosts])
+            world.tasks.start(clients, [box.native for box in hosts])
             await self._served(trio.current_time(), "the beginning of a round")
             await self._measure(QUIET, partial(trio.sleep, QUIET_S))
             until = min(self._faults, self._struck + self._round_faults)
@@ -203,6 +204,7 @@ class Chaos:
         report.kafka_transactions += world.transactions.ledger.commits
         report.sqs_confirmed += len(world.sqs.confirmed)
         report.redis_confirmed += len(world.redis.confirmed)
+        report.jobs_ended += len(world.tasks.endings)
         report.processed += len(world.queue._done)
         report.operations += values + len(world.queue._done)
         if locality := report.locality:

@@ -23,6 +23,7 @@ async def test_mixed_faults_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
     assert report.kafka_confirmed > 0
     assert report.sqs_confirmed > 0
     assert report.redis_confirmed > 0
+    assert report.jobs_ended > 0
     assert report.faults + len(set(KINDS) & set(report.skipped)) == len(KINDS)
 
 
