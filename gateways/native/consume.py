@@ -15,7 +15,7 @@ from typing import Any
 
 from gateways.native.context import SessionContext
 from gateways.native.limits import FRAME_BYTES_MARGIN
-from node.broker import Attachment, ConsumerOptions, Settled
+from node.broker import Attachment, ConsumerOptions, Renewed, Settled
 from plait.wire import Buffer
 from plait.wire.batch import RecordRun, positions
 from plait.wire.errors import (
@@ -180,9 +180,9 @@ class SessionConsumers:
             raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was settled")
         correlation = request.correlation
 
-        def settled(value: Settled) -> list[Buffer]:
+        def settled(value: Settled | Renewed) -> list[Buffer]:
             lost = [list(offsets) for offsets in value.lost]
-            if request.action == "renew" and value.cancelled:
+            if request.action == "renew" and isinstance(value, Renewed):
                 return responses.ok(correlation, value.records, lost, [list(each) for each in value.cancelled])
             return responses.ok(correlation, value.records, lost)
 

@@ -55,7 +55,7 @@ from node.coordinator.kafka.tickets import NO_TICKET
 from node.coordinator.offsets import RETENTION_MS as OFFSET_RETENTION_MS
 from node.coordinator.seek_watchers import Position
 from node.delivery.lease_owners import COUNTED_REQUEST
-from node.delivery.subscription import Settled
+from node.delivery.subscription import Renewed, Settled
 from node.dispatch.consumer import LeasedRun
 from node.partition.browse.browser import PendingQuery, TraceQuery
 from node.partition.browse.cursor import PeekQuery
@@ -129,6 +129,7 @@ __all__ = [
     "ReceivedRecords",
     "RedriveProgress",
     "RedriveSpec",
+    "Renewed",
     "ReplicaLag",
     "SettingInfo",
     "Settled",

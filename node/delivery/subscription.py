@@ -133,8 +133,15 @@ class Settled(NamedTuple):
     """The number of records settled."""
     lost: list[Range]
     """Normalized ranges that the given leases do not hold. These records were left unchanged."""
-    cancelled: Sequence[Range] = ()
-    """For an extension, the ranges whose holder should stop working on them."""
+
+
+class Renewed(NamedTuple):
+    """Takes the place of `Settled` for an extension of leases whose records have been cancelled."""
+
+    records: int
+    lost: list[Range]
+    cancelled: list[Range]
+    """The ranges whose holder should stop working on them."""
 
 
 class SharedSubscription:
@@ -455,7 +462,7 @@ class SharedSubscription:
             self.window.lower_end()
         return settled
 
-    def extend(self, log_time_ms: int, items: Iterable[LeaseItem], lease_ms: int) -> Settled:
+    def extend(self, log_time_ms: int, items: Iterable[LeaseItem], lease_ms: int) -> Settled | Renewed:
         """Set the lease deadline to `lease_ms` from now. This can shorten a lease, and 0 makes it due at once."""
         until_ms = min(log_time_ms + lease_ms, NEVER_MS)
 
@@ -466,7 +473,7 @@ class SharedSubscription:
         if self.cancelling is None:
             return settled
         cancelled = [part for _, first, last in items for part in self.cancelling.within(first, last)]
-        return settled._replace(cancelled=cancelled)
+        return Renewed(settled.records, settled.lost, cancelled) if cancelled else settled
 
     def _settle(self, items: Iterable[LeaseItem], change: Callable[[int, int, RecordState], None]) -> Settled:
         """Call `change` for each offset range in `items` that is still held under the item's lease id."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from node.delivery.subscription import Settled
+from node.delivery.subscription import Renewed, Settled
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs
 from node.state.commands.table import declaration_of
 from node.structures.ranges import Range, normalize
@@ -121,20 +121,22 @@ class _CombinedResult:
         self._waiter = waiter
         self._records = 0
         self._lost: list[Range] = []
-        self._cancelled: tuple[Range, ...] = ()
+        self._cancelled: list[Range] = []
         self._error: PlaitError | None = None
 
-    def on_result(self, result: Settled | PlaitError) -> None:
+    def on_result(self, result: Settled | Renewed | PlaitError) -> None:
         """Add one chunk's result. One failed chunk fails the command, which may be partly applied."""
         if isinstance(result, PlaitError):
             self._error = result
         else:
             self._records += result.records
             self._lost += result.lost
-            self._cancelled += tuple(result.cancelled)
+        if isinstance(result, Renewed):
+            self._cancelled += result.cancelled
         self._left -= 1
         if not self._left:
-            self._waiter(self._error or Settled(self._records, normalize(self._lost), self._cancelled))
+            settled = Settled(self._records, normalize(self._lost))
+            self._waiter(self._error or (Renewed(*settled, self._cancelled) if self._cancelled else settled))
 
 
 def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter) -> None:

@@ -15,7 +15,7 @@ from cluster.model.features import LEVEL_11
 from node.delivery.history import ACKED, DISCARDED, DROPPED, REQUEUED
 from node.delivery.lease_owners import SHARE_REQUEST
 from node.delivery.record_state import CRASHED, REJECTED, Loss
-from node.delivery.subscription import Settled
+from node.delivery.subscription import Renewed, Settled
 from node.partition.actor import Partition
 from node.partition.counts import count_unread
 from node.partition.describe import PartitionStats, leader_stats
@@ -193,17 +193,19 @@ class SettleLeasesRpc(CommandRpc):
         return not result.lost or self.command[0] == leases.extend.number
 
     @classmethod
-    def encode_response(cls, result: Settled) -> Response:
+    def encode_response(cls, result: Settled | Renewed) -> Response:
         fields: list[Any] = [result.records]
-        if result.cancelled:
+        if isinstance(result, Renewed):
             fields.append([list(cancelled) for cancelled in result.cancelled])
         return fields, [encode_plain([list(lost) for lost in result.lost])]
 
     @classmethod
-    def decode_response(cls, fields: list[Any], payload: memoryview) -> Settled:
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> Settled | Renewed:
         records, *optional = fields
         lost = [(first, last) for first, last in decode_plain(bytes(payload))]
-        return Settled(records, lost, [(first, last) for first, last in optional[0]] if optional else ())
+        if optional:
+            return Renewed(records, lost, [(first, last) for first, last in optional[0]])
+        return Settled(records, lost)
 
 
 _EVENTS = {

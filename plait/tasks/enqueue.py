@@ -18,7 +18,7 @@ from plait.client.publishing.accumulator import record_size
 from plait.client.queues.jobs import get_job, id_of, require_jobs
 from plait.client.queues.queue import Queue
 from plait.tasks.link import Connected, OpenQueue
-from plait.wire.errors import NotFound, PlaitError
+from plait.wire.errors import BadRequest, NotFound, PlaitError, RecordTooLarge
 from plait.wire.headers.delivery import NAME_BYTES_MAX
 from plait.wire.headers.jobs import AFTER, NONCE, TASK, UNIQUE, Awaited, JobId, check_value
 
@@ -45,6 +45,8 @@ class Envelope(NamedTuple):
     ) -> Envelope:
         """Raises TypeError, ValueError or BadRequest."""
         headers = {TASK: task}
+        if unique == "":
+            raise BadRequest("`unique` must not be empty. Leave it out for a job that is not unique.")
         if unique is not None:
             headers[UNIQUE] = _unique_key(task, encode_text(unique, "unique"))
         pairs = header_pairs(headers, {**delivery, "content_type": JSON})
@@ -106,10 +108,24 @@ async def enqueue(
     return enqueued
 
 
-async def check_size(connected: Connected, target: Target, value: bytes, envelope: Envelope, extra: int) -> None:
-    """Raise RecordTooLarge if a job would be too large with `extra` more bytes."""
+async def check_room(
+    connected: Connected, target: Target, callback: tuple[bytes, Envelope], jobs: int, id_bytes: int
+) -> None:
+    """Raise RecordTooLarge if a batch's callback has no room for the ids of its jobs."""
     queue = await open_queue(connected, target)
-    await queue._check_size(record_size(value, envelope.key, envelope.headers) + extra)
+    value, envelope = callback
+    own_bytes = record_size(value, envelope.key, envelope.headers)
+    try:
+        await queue._check_size(own_bytes + jobs * id_bytes)
+    except RecordTooLarge as error:
+        fitting = max(0, (error.limit_bytes or 0) - own_bytes) // id_bytes
+        raise RecordTooLarge(
+            f"The callback's message has room for the ids of {fitting:,} jobs, and the batch has {jobs:,}; none "
+            "was sent. Split the batch, or raise the limit max_record_bytes.",
+            limit_bytes=error.limit_bytes,
+            size_bytes=error.size_bytes,
+            stored=0,
+        ) from None
 
 
 async def _publish(queue: Queue, jobs: Sequence[tuple[bytes, Envelope]], nonces: list[bytes]) -> list[Receipt]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
@@ -84,6 +85,8 @@ class Job(Generic[R_co]):
         Raises JobFailed, or its subclass JobCancelled or JobExpired. Raises TimedOut after `timeout_s` seconds,
         which does not affect the job, and ValueError if the result does not fit the task's annotation.
         """
+        if self._link.worker_thread == threading.get_ident():
+            raise RuntimeError("result() would block this worker's event loop. Use `await job.aresult()`.")
         return self._result_of(self._link.call(partial(self._await_end, timeout_s)))
 
     async def aresult(self, timeout_s: Duration | None = None) -> R_co:

@@ -40,6 +40,8 @@ class Link:
         self._is_usable = is_usable
         self.arguments: Mapping[str, Any] = arguments or {}
         """Those of `plait.connect`. A change takes effect with the next call."""
+        self.worker_thread: int | None = None
+        """The thread of the event loop on which a worker with this link is running."""
         self._configuration: object = None
         self._session: Session | None = None
         self._ready: tuple[ProcessClient, Connected] | None = None

@@ -8,19 +8,19 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from types import NoneType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from plait.client.messages.values import check_decodable, decode_json, encode_json
+from plait.client.messages.values import check_decodable, decode_json
 from plait.client.queues.jobs import parse_id
 from plait.tasks.job import Job
 from plait.tasks.link import Link
+from plait.tasks.round_trip import encode_as
 from plait.wire.errors import NotFound, SettingInvalid
 
 _split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_JSON_TYPES = (str, int, float, bool, NoneType)
 
 
 def resolve_annotation(function: Callable[..., Any], annotation: Any, scope: Mapping[str, Any]) -> Any:
@@ -75,18 +75,12 @@ class Signature:
         return bound.args, bound.kwargs
 
     def _encode_one(self, name: str, value: Any) -> msgspec.Raw:
-        wanted = self._types[name]
         try:
-            if name in self._job_results:
-                value = _ids_of(value)
-            elif wanted is Any:
-                _check_plain(value)
-            data = encode_json(value)
-            decode_json(data, wanted)
+            return msgspec.Raw(
+                encode_as(_ids_of(value) if name in self._job_results else value, self._types[name])
+            )
         except (TypeError, ValueError) as error:
-            cause = error.__cause__ if isinstance(error.__cause__, ValueError | msgspec.DecodeError) else error
-            raise TypeError(f"{self._name}(): the argument {name!r} is invalid: {cause}") from error
-        return msgspec.Raw(data)
+            raise TypeError(f"{self._name}(): the argument {name!r} is invalid: {error}") from error
 
     def _decode_one(self, name: str, data: bytes, link: Link) -> Any:
         if name not in self._types:
@@ -139,14 +133,3 @@ def _ids_of(jobs: Any) -> list[str]:
     if not isinstance(jobs, list | tuple) or not all(isinstance(job, Job) for job in jobs):
         raise TypeError("it must be a list of jobs")
     return [job.id for job in jobs]
-
-
-def _check_plain(value: Any) -> None:
-    """Without an annotation, a value such as a datetime would arrive as text."""
-    if isinstance(value, dict) and all(isinstance(key, str) for key in value):
-        value = list(value.values())
-    if isinstance(value, list | tuple):
-        for item in value:
-            _check_plain(item)
-    elif not isinstance(value, _JSON_TYPES):
-        raise TypeError(f"a {type(value).__name__} would not arrive as one; annotate the parameter with its type")

@@ -12,7 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypedDict, TypeVa
 from plait.client.messages.delivery import DeliveryOptions
 from plait.client.queues.jobs import parse_id
 from plait.client.runtime.durations import Duration
-from plait.tasks.enqueue import Enqueued, Envelope, Target, awaited_of, check_size, enqueue
+from plait.tasks.enqueue import Enqueued, Envelope, Target, awaited_of, check_room, enqueue
 from plait.tasks.job import Job
 from plait.tasks.link import Connected, Link, serving_link
 from plait.tasks.signature import Signature
@@ -113,7 +113,7 @@ class Task(Generic[P, R]):
         """Check the arguments of a job for `enqueue_many` or `enqueue_batch`. Raises TypeError."""
         return Call(self, self._signature().encode(args, kwargs))
 
-    def enqueue_many(self, calls: Iterable[Call[R]]) -> list[Job[R]]:
+    def enqueue_many(self, calls: Iterable[Call[T]]) -> list[Job[T]]:
         """Enqueue prepared calls together, and return their jobs in order once all are durable.
 
         Each call has the options of the task that prepared it. Raises the errors of `Queue.publish_many`.
@@ -122,7 +122,7 @@ class Task(Generic[P, R]):
         link = self._link
         return _jobs(link, own, link.call(partial(enqueue, self._target, _messages(own))))
 
-    async def aenqueue_many(self, calls: Iterable[Call[R]]) -> list[Job[R]]:
+    async def aenqueue_many(self, calls: Iterable[Call[T]]) -> list[Job[T]]:
         own = self._own_calls(calls)
         link = self._link
         return _jobs(link, own, await link.acall(partial(enqueue, self._target, _messages(own))))
@@ -158,7 +158,7 @@ class Task(Generic[P, R]):
     def _link(self) -> Link:
         return serving_link.get() or self._own_link
 
-    def _own_calls(self, calls: Iterable[Call[R]]) -> list[Call[R]]:
+    def _own_calls(self, calls: Iterable[Call[T]]) -> list[Call[T]]:
         checked = _of_one_queue(calls, self.queue)
         if self._options and any(call._task is not self for call in checked):
             raise TypeError(f"Each call keeps its own options. Write {self.name}.using(...).prepare(...).")
@@ -184,8 +184,8 @@ class Task(Generic[P, R]):
             jobs: list[Job[Any]] = []
             if calls:
                 target = calls[0]._task._target
-                ids_bytes = len(calls) * (len(target.queue.encode()) + _ID_BYTES_MAX)
-                await check_size(connected, self._target, without_jobs, envelope, ids_bytes)
+                id_bytes = len(target.queue.encode()) + _ID_BYTES_MAX
+                await check_room(connected, self._target, (without_jobs, envelope), len(calls), id_bytes)
                 enqueued = await enqueue(target, _messages(calls), connected, needs_originals=True)
                 jobs = _jobs(link, calls, enqueued)
                 namespace = connected.client._connection.namespace

@@ -5,6 +5,7 @@ The native protocol carries these records as MessagePack, and the HTTP API as JS
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Literal, get_args
 
 from msgspec import Struct
@@ -29,7 +30,10 @@ class Outcome(Struct, array_like=True, omit_defaults=True, gc=False):
     traceback: str = ""
 
 
-class FailedAttempt(Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class FailedAttempt:
+    """Not a Struct, so that web frameworks can send a `JobInfo`."""
+
     number: int
     ended_ms: int
     error: str

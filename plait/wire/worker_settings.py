@@ -33,6 +33,8 @@ DEFAULTS: Mapping[str, Any] = {
     "auto_delete": False,
     "max_priority": 9,
     "strict_priorities": False,
+    "keep_jobs_ms": 24 * 3_600_000,
+    "keep_jobs_bytes": 1 << 30,
     "retention_ms": 7 * 24 * 3_600_000,
     "cleanup": "delete",
     "tombstone_ms": 24 * 3_600_000,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
+import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -346,12 +347,14 @@ class Worker:
             raise InUse("This worker is already running. Raise `concurrency`, or start another process.")
         self._service = Service(client, self._registry, settings, lambda: self._stopping)
         self._link.arguments = client._connect_arguments  # tasks are enqueued where this worker consumes
+        self._link.worker_thread = threading.get_ident()
         token = serving_link.set(self._link)
         try:
             await self._service.run()
         finally:
             serving_link.reset(token)
             self._link.arguments = {}
+            self._link.worker_thread = None
             self._link.close()
             self._service = None
             self._stopping = False

@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
-from plait.client.messages.values import encode_json, syntax_error
+from plait.client.messages.values import syntax_error
+from plait.tasks.round_trip import encode_as
 from plait.tasks.task import AsyncTask, Task
 from plait.wire.errors import SettingInvalid
 from plait.wire.headers.jobs import TASK_BYTES_MAX
@@ -87,24 +88,25 @@ class TaskHandler:
             refusal = Reject if syntax_error(value) else NotUnderstood
             raise refusal(f"cannot decode the arguments: {error}") from error
         call = partial(self._task._function, *args, **kwargs)
-        return partial(_call, attempt, call)
+        return partial(_call, attempt, call, self._signature.result_type)
 
 
-def _call(attempt: Attempt, call: Callable[[], Any]) -> Any:
+def _call(attempt: Attempt, call: Callable[[], Any], result_type: Any) -> Any:
     with as_current(attempt):
         result = call()
-    return _await(attempt, result) if inspect.isawaitable(result) else _encoded(attempt, result)
+    finish = _await if inspect.isawaitable(result) else _encoded
+    return finish(attempt, result, result_type)
 
 
-async def _await(attempt: Attempt, result: Awaitable[Any]) -> bytes:
+async def _await(attempt: Attempt, result: Awaitable[Any], result_type: Any) -> bytes:
     with as_current(attempt):
         value = await awaited(result)
-    return _encoded(attempt, value)
+    return _encoded(attempt, value, result_type)
 
 
-def _encoded(attempt: Attempt, result: Any) -> bytes:
+def _encoded(attempt: Attempt, result: Any, result_type: Any) -> bytes:
     attempt._check_not_stopped()
     try:
-        return encode_json(checked(result))
+        return encode_as(checked(result), result_type)
     except (TypeError, ValueError) as error:  # another attempt would only repeat the work
         raise Reject(f"cannot store the result: {error}") from error

@@ -19,7 +19,7 @@ from cluster.model.features import LEVEL_11
 from cluster.model.topic_settings import LEASE_MS_MAX, QueueSettings
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.record_state import Blame, Loss
-from node.delivery.subscription import Settled
+from node.delivery.subscription import Renewed, Settled
 from node.dispatch.consumer import NOTHING_DELIVERED, Delivered, LeasedRun
 from node.raft_groups.transient_errors import is_transient
 from node.routing.consumer_proxy import ConsumerProxy
@@ -180,7 +180,7 @@ class Attachment:
         items: Sequence[tuple[int, int, int]],
         text: str = "",
         outcomes: Sequence[bytes] = (),
-    ) -> Promise[Settled]:
+    ) -> Promise[Settled | Renewed]:
         """Ack, requeue, reject or extend leased records, given as (lease id, first offset, last offset).
 
         "return" requeues after `span_ms`, "release" does so without raising the delivery count, and "extend"

@@ -40,7 +40,7 @@ class Wanted(NamedTuple):
 
 
 class JobReader:
-    """Serves one request."""
+    """Serves one request at a time."""
 
     def __init__(
         self, state: PartitionState, cache: RecordCache, partition: int, kept_since_ms: Callable[[], int]

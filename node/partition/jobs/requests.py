@@ -30,6 +30,8 @@ from replication.runtime.environment import NS_PER_MS
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
 
+CACHE_MS = 1_000
+
 
 class JobReplica(Protocol):
     """The parts of `Partition` that `JobRequests` uses."""
@@ -52,14 +54,16 @@ class JobRequests:
         self._replica = replica
         self._context = context
         self._retries: dict[int, Promise[Published]] = {}  # the uncommitted copies, by the offset that they copy
+        self._turn = trio.Lock()
+        self._recent: JobReader | None = None
 
     async def report(self, offset: int, check: str, wanted: Wanted, wait_ms: int) -> JobReport:
         """Describe a job, after waiting up to `wait_ms` for it to end. Raises NotFound."""
-        reader = self._reader()
         deadline_ns = self._now_ns() + wait_ms * NS_PER_MS
         await self._confirm()
         while True:
-            report = await reader.report(offset, check, wanted)
+            async with self._turn:  # so that a burst of lookups lets the node's other work run between them
+                report = await self._recent_reader().report(offset, check, wanted)
             if report is None:
                 raise NotFound(
                     f"there is no such job or message in {self._replica.name}: the id is wrong, or the job has "
@@ -67,7 +71,6 @@ class JobRequests:
                 )
             if report.status not in UNFINISHED or self._now_ns() >= deadline_ns:
                 return report
-            reader = self._reader()  # so that a long wait holds no records
             if not await self._wait_for_end(report.latest_offset, deadline_ns):
                 await self._confirm()
 
@@ -146,6 +149,17 @@ class JobRequests:
                 reason="restore",
                 retry_after_ms=RESTORE_RETRY_MS,
             )
+
+    def _recent_reader(self) -> JobReader:
+        """Share decoded batches for a moment, because jobs that were enqueued together are looked up together."""
+        if self._recent is None:
+            self._recent = self._reader()
+            self._context.tasks.spawn(f"{self._replica.name}/job cache", self._drop_recent_reader)
+        return self._recent
+
+    async def _drop_recent_reader(self) -> None:
+        await self._context.clock.sleep_ms(CACHE_MS)
+        self._recent = None
 
     def _reader(self) -> JobReader:
         replica = self._replica

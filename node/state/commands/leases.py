@@ -17,7 +17,7 @@ from node.delivery import claim, visibility
 from node.delivery.discard_counts import UNDECODABLE
 from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.record_state import FREE, LEASED
-from node.delivery.subscription import LeaseItem, Settled
+from node.delivery.subscription import LeaseItem, Renewed, Settled
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
 from node.state.commands.interface import Ranges, State
 from node.structures.ranges import subtract
@@ -166,7 +166,7 @@ def release(
 @command(4, settles=True)
 def extend(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], lease_ms: int, /
-) -> Settled:
+) -> Settled | Renewed:
     shared = state.shared.get(subscription)
     return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
 

@@ -25,6 +25,8 @@ from plait.wire.native.responses import Ok
 
 POLL_S_MAX = 20.0
 RESPONSE_S = 2.0
+"""How long a lookup may take, so that even a timeout of 0 gets the result of a job that has ended."""
+LATE_S = 0.2
 """How long after a wait's timeout the broker's answer may still arrive."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -51,7 +53,7 @@ class JobInfo:
     """Empty for a plain message."""
     status: JobStatus
     attempts: int
-    """How many attempts have begun."""
+    """How many attempts count toward `max_attempts`, including a running one."""
     error: str
     """The latest attempt's error, or why the broker has ended the job."""
     progress: Any
@@ -145,18 +147,18 @@ async def await_job(connection: Connection, job: JobId, timeout_s: Duration | No
     if not limit_s >= 0:
         raise BadRequest(f"timeout_s must be at least 0 or None, got {timeout_s!r}.")
     deadline_s = anyio.current_time() + limit_s
-    status = "unreachable"
-    with anyio.move_on_after(limit_s + RESPONSE_S):
+    cause = "the broker has not answered"
+    with anyio.move_on_after(max(limit_s + LATE_S, RESPONSE_S)):
         while True:
             left_s = max(0, deadline_s - anyio.current_time())
             wait_s = min(left_s, POLL_S_MAX, connection.deadline_s / 3)  # so that retries have time too
             report = await get_job(connection, job, wait_s=wait_s, with_result=True)
-            status = report.status
-            if status not in UNFINISHED:
+            if report.status not in UNFINISHED:
                 return report
+            cause = f"it is still {report.status}"
             if anyio.current_time() >= deadline_s:
                 break
-    raise TimedOut(f"The job {job} is still {status} after {limit_s:g} s. It has not been cancelled.")
+    raise TimedOut(f"The job {job} has no result after {limit_s:g} s: {cause}. It has not been cancelled.")
 
 
 async def change_job(connection: Connection, job: JobId, action: Literal["cancel", "retry"]) -> JobReport:

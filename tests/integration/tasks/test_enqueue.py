@@ -8,6 +8,7 @@ import sys
 import threading
 from datetime import UTC, datetime
 from decimal import Decimal
+from typing import Any
 from uuid import UUID, uuid4
 
 import pika
@@ -54,16 +55,76 @@ def test_invalid_arguments_are_refused_before_they_are_sent(app, client):
         ("unexpected keyword argument 'height'", ["a", 1], {"height": 1}),
         ("'width' is invalid: Expected `int`, got `str`", ["a", "200"], {}),
         ("'path' is invalid.*type object", [object(), 1], {}),
-        ("'extra' is invalid: a datetime would not arrive as one", ["a", 1, [datetime.now(UTC)]], {}),
+        ("'extra' is invalid: a datetime would arrive as a str", ["a", 1, [datetime.now(UTC)]], {}),
         ("'extra' is invalid.*nan", ["a", 1, float("nan")], {}),
     ]:
         with pytest.raises(TypeError, match=text):
             resize.enqueue(*args, **kwargs)
     with pytest.raises(TypeError, match="no option 'countdown'"):
         resize.using(countdown=5)
+    with pytest.raises(plait.BadRequest, match="must not be empty"):
+        resize.using(unique="")
     with pytest.raises(TypeError, match="keeps its own options"):
         resize.using(delay_s=5).enqueue_many([resize.prepare("a", 1)])
     assert client.list() == []
+
+
+class Supplier(pydantic.BaseModel):
+    name: str
+
+
+class RegularCustomer(Customer):
+    discount: int = 5
+
+
+@dataclasses.dataclass(eq=False)
+class Invoice:
+    to: Customer | Supplier
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "error"),
+    [
+        (Customer | Supplier, Supplier(name="a"), "Supplier would arrive as a Customer"),
+        (Customer, Supplier(name="a"), "Supplier would arrive as a Customer"),
+        (list[Customer], [RegularCustomer(name="a")], "RegularCustomer would arrive as a Customer"),
+        (Invoice, Invoice(Supplier(name="a")), "Supplier would arrive as a Customer"),
+        (str, b"abc", "bytes would arrive as a str"),
+        (bytes, "abcd", "str would arrive as a bytes"),
+        (dict[str, Any], {"total": Decimal(1)}, "Decimal would arrive as a str"),
+        (Any, {7: 1}, "key 7 would not arrive"),
+        (int, None, "Expected `int`, got `null`"),
+    ],
+)
+def test_a_value_that_would_arrive_as_another_is_refused(app, plait_worker, annotation, value, error):
+    @app.task
+    def take(argument: annotation) -> None: ...
+
+    @app.task
+    def give() -> annotation:
+        return value
+
+    with pytest.raises(TypeError, match=error):
+        take.enqueue(value)
+    plait_worker(app)
+    with pytest.raises(plait.JobFailed, match=f"cannot store the result.*{error}"):
+        give.enqueue().result(HANG_S)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (float, 1),
+        (list[int], (1, 2)),
+        (Invoice, Invoice(Customer(name="a"))),
+        (dict[UUID, set[int]], {uuid4(): {1}}),
+    ],
+)
+def test_a_value_that_arrives_as_its_like_is_accepted(app, plait_broker, annotation, value):
+    @app.task
+    def take(argument: annotation) -> None: ...
+
+    assert take.enqueue(value).status == "waiting"
 
 
 def test_invalid_tasks_are_refused(plait_worker):

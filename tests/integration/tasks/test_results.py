@@ -4,6 +4,7 @@ import threading
 from datetime import UTC, datetime, timedelta
 
 import msgspec
+import pydantic
 import pytest
 
 import plait
@@ -184,6 +185,22 @@ def test_a_result_that_cannot_be_stored_fails_the_job_once(app, plait_worker, va
     with pytest.raises(plait.JobFailed, match=f"cannot store the result.*{error}") as raised:
         produce.enqueue().result(HANG_S)
     assert raised.value.info.attempts == 1
+
+
+def test_an_async_task_cannot_block_its_worker_on_a_result(app, plait_worker):
+    @app.task(queue="children")
+    def child() -> int:
+        return 1
+
+    @app.task(max_attempts=1)
+    async def parent() -> int:
+        return (await child.aenqueue()).result()
+
+    plait_worker(app)
+    with pytest.raises(plait.JobFailed, match="aresult") as raised:
+        parent.enqueue().result(HANG_S)
+    as_response = pydantic.TypeAdapter(plait.JobInfo).dump_python(raised.value.info, mode="json")
+    assert as_response["failures"][0]["error_type"] == "builtins.RuntimeError"
 
 
 def test_any_exception_is_recorded(app, plait_worker):

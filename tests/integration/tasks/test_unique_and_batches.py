@@ -21,7 +21,7 @@ def test_duplicates_return_the_first_job(app, client, partitions):
         jobs = list(threads.map(lambda n: sync.using(unique="ann", key=str(n)).enqueue(n), range(16)))
     jobs += sync.enqueue_many(sync.using(unique="ann").prepare(n) for n in range(3))
     assert len(set(jobs)) == 1
-    different = [sync.using(unique=key).enqueue(0) for key in ("bob", "", "x" * 1_000, "x" * 1_001)]
+    different = [sync.using(unique=key).enqueue(0) for key in ("bob", " ", "x" * 1_000, "x" * 1_001)]
     assert len({*jobs, *different, other.using(unique="ann").enqueue()}) == 6
     assert client.queue("tasks").backlog().records == len(client.queue("tasks").jobs()) == 6
 
@@ -171,7 +171,11 @@ def test_an_invalid_batch_sends_no_job(app, client):
         (TypeError, "delay_s", lambda: count.using(delay_s=1).enqueue_batch(calls)),
         (TypeError, "must all be for", lambda: count.enqueue_batch([*calls, count.prepare([])])),
         (TypeError, "prepare", lambda: count.enqueue_batch([threading.Event()])),
-        (plait.RecordTooLarge, "limit", lambda: small.enqueue_batch(calls * 100)),
+        (
+            plait.RecordTooLarge,
+            r"ids of 1\d jobs, and the batch has 100",
+            lambda: small.enqueue_batch(calls * 100),
+        ),
     ]:
         with pytest.raises(error, match=text):
             enqueue()

@@ -43,7 +43,7 @@ def test_metrics_show_waits_durations_and_outcomes(project):
     outcomes = {
         outcome: value for (name, outcome), value in found.items() if name == "plait_worker_attempts_total"
     }
-    assert outcomes == {"done": 2, "retried": 1, "dead": 1, "postponed": 1, "interrupted": 0}
+    assert outcomes == {"done": 2, "retried": 1, "dead": 1, "postponed": 1, "cancelled": 0, "interrupted": 0}
     assert found["plait_worker_duration_seconds_count", None] == 5
     assert found["plait_worker_duration_seconds_sum", None] >= 0.1
     assert found["plait_worker_wait_seconds_count", None] == 3

@@ -35,10 +35,10 @@ class WatchedAttachment(Attachment):
         self._has_claimed = True
         return super().claim(*arguments)
 
-    def settle(self, partition: int, action: str, span_ms: int, items: Items, text: str = "") -> Any:
-        if action != "extend":
+    def settle(self, partition: int, action: str, span_ms: int, items: Items, *more: Any) -> Any:
+        if action not in ("extend", "progress"):
             self._forget(partition, items)
-        return super().settle(partition, action, span_ms, items, text)
+        return super().settle(partition, action, span_ms, items, *more)
 
     def on_acked_in_transaction(self, partition: int, items: Items) -> None:
         self._forget(partition, items)

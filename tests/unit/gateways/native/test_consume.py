@@ -92,7 +92,7 @@ def test_settle_request_is_forwarded_to_the_broker(action: str) -> None:
     request = core.Settle(5, 1, action, 60_000, [(8, 0, 4), (9, 7, 7)], "", correlation=3)
     assert consuming.talk.say(request) == []
     asked = consuming.broker.calls("settle")[0]
-    assert asked.arguments == (1, action, 60_000, [(8, 0, 4), (9, 7, 7)], "")
+    assert asked.arguments == (1, action, 60_000, [(8, 0, 4), (9, 7, 7)], "", ())
     give(asked.promise, Settled(5, [(7, 7)]))
     assert consuming.talk.heard() == [Ok(3, [5, [[7, 7]]], OK)]
 

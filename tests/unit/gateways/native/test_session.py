@@ -67,6 +67,7 @@ def test_welcome_has_broker_identity_and_limits() -> None:
                     "postpone",
                     "workers",
                     "keep",
+                    "jobs",
                 ],
             },
         )

@@ -38,8 +38,21 @@ PLUMBING = {
 """Members through which the SDK's own classes call each other."""
 
 
+TWO_SIDED = ("Task", "AsyncTask", "Job")
+"""These have both forms of each method, as in `result` and `aresult`."""
+
+
+@pytest.mark.parametrize("name", TWO_SIDED)
+def test_each_async_method_has_a_blocking_twin(name):
+    found = members(getattr(plait, name))
+    for member, shape in found.items():
+        if isinstance(shape, dict) and shape["async"]:
+            assert found[member.removeprefix("a")] == {**shape, "async": False}, member
+
+
 def async_classes():
-    classes = {name: getattr(plait, name) for name in plait.__all__ if not name.startswith("Worker")}
+    names = [name for name in plait.__all__ if not name.startswith("Worker") and name not in TWO_SIDED]
+    classes = {name: getattr(plait, name) for name in names}
     return [
         name
         for name, cls in classes.items()

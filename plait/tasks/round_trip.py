@@ -1,0 +1,56 @@
+"""Encodes an argument or a result, and checks that it will be decoded as what it is.
+
+Valid JSON is not enough. A `Refund` with the fields of a `Charge` decodes as one, and a `Decimal` as text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from plait.client.messages.values import decode_json, encode_json
+
+
+def encode_as(value: Any, annotation: Any) -> bytes:
+    """Raises TypeError or ValueError."""
+    data = encode_json(value)
+    try:
+        arrived = decode_json(data, annotation)
+    except ValueError as error:
+        raise ValueError(str(error.__cause__ or error)) from error
+    _check_same(value, arrived)
+    return data
+
+
+def _check_same(sent: Any, arrived: Any) -> None:
+    """Compare the types at each level. The values may differ, since a model's validators can change them."""
+    with suppress(ValueError):  # such as that of an array, which compares by element
+        if sent == arrived:
+            return
+    for sent_part, arrived_part in _parts(sent, arrived):
+        _check_same(sent_part, arrived_part)
+
+
+def _parts(sent: Any, arrived: Any) -> Iterable[tuple[Any, Any]]:
+    """Raises TypeError if the two are of different kinds."""
+    if isinstance(sent, list | tuple) and isinstance(arrived, list | tuple):
+        return zip(sent, arrived, strict=False)
+    if isinstance(sent, Mapping) and isinstance(arrived, Mapping):
+        for key in sent.keys() - arrived.keys():
+            raise TypeError(f"the key {key!r:.100} would not arrive as it is; annotate the type of the keys")
+        return [(sent[key], arrived[key]) for key in sent]
+    if type(sent) is not type(arrived):
+        raise TypeError(
+            f"a {type(sent).__name__} would arrive as a {type(arrived).__name__}; annotate it with its own type, "
+            "and give the members of a union a tag"
+        )
+    fields = [(getattr(sent, name, None), getattr(arrived, name, None)) for name in _field_names(arrived)]
+    return [pair for pair in fields if pair[1] is not None]  # a model may exclude a field on purpose
+
+
+def _field_names(value: Any) -> Iterable[str]:
+    for attribute in ("__struct_fields__", "__dataclass_fields__", "__dict__"):
+        if names := getattr(value, attribute, None):
+            return [name for name in names if not name.startswith("_")]
+    return ()
