@@ -14,6 +14,7 @@ from plait.client.destination import Receipt
 from plait.client.messages.delivery import DeliveryOptions
 from plait.client.messages.types import HeaderPairs, header_pairs
 from plait.client.messages.values import JSON, encode_text
+from plait.client.network.lookups import LOOKUPS_MAX
 from plait.client.publishing.accumulator import record_size
 from plait.client.queues.jobs import get_job, id_of, require_jobs
 from plait.client.queues.queue import Queue
@@ -23,8 +24,6 @@ from plait.wire.headers.delivery import NAME_BYTES_MAX
 from plait.wire.headers.jobs import AFTER, NONCE, TASK, UNIQUE, Awaited, JobId, check_value
 
 NONCE_BYTES = 8
-LOOKUPS_MAX = 256
-"""How many unique jobs are looked up at a time."""
 
 
 class Target(NamedTuple):

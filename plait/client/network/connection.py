@@ -26,6 +26,7 @@ from plait.client.network.declarations import Declarations
 from plait.client.network.environment import ClientEnvironment, Stream
 from plait.client.network.failover import Address, Failover
 from plait.client.network.login import Exchange, Login
+from plait.client.network.lookups import Lookups
 from plait.client.network.moving import Movable, detach_consumers
 from plait.client.network.protocol import (
     ConnectionCore,
@@ -170,6 +171,7 @@ class Connection:
         """The settings that this client has declared. The broker is told of them again after a reconnect."""
         self.receivers: dict[int, Receiver] = {}
         self.memberships: dict[Member, None] = {}
+        self.job_lookups = Lookups()
         self.cancellations: dict[Future[None], None] = {}
         """Consumer cancellations without a waiting caller. Closing waits for them, because acks precede them."""
         self.spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None] = _spawn_unset

@@ -136,9 +136,24 @@ async def get_job(
     connection: Connection, job: JobId, *, wait_s: float = 0, with_result: bool = False, with_details: bool = False
 ) -> JobReport:
     await require_jobs(connection)
-    request = partial(GetJob, *job, round(wait_s * 1000), with_result, with_details)
-    response = await connection.request(request, Ok, response_s=wait_s + RESPONSE_S)
-    return _decode_report(response.payload)
+
+    async def ask(wait_s: float) -> JobReport:
+        request = partial(GetJob, *job, round(wait_s * 1000), with_result, with_details)
+        return _decode_report((await connection.request(request, Ok, response_s=wait_s + RESPONSE_S)).payload)
+
+    lookups = connection.job_lookups
+    if not wait_s or lookups.is_busy:
+        began_s = anyio.current_time()
+        async with lookups.turns:
+            report = await ask(0)
+        wait_s -= anyio.current_time() - began_s
+        if wait_s <= 0 or report.status not in UNFINISHED:
+            return report
+    lookups.waiting += 1
+    try:
+        return await ask(wait_s)
+    finally:
+        lookups.waiting -= 1
 
 
 async def await_job(connection: Connection, job: JobId, timeout_s: Duration | None) -> JobReport:

@@ -1,5 +1,6 @@
 """A job's id, status and result."""
 
+import asyncio
 import threading
 from datetime import UTC, datetime, timedelta
 
@@ -201,6 +202,22 @@ def test_an_async_task_cannot_block_its_worker_on_a_result(app, plait_worker):
         parent.enqueue().result(HANG_S)
     as_response = pydantic.TypeAdapter(plait.JobInfo).dump_python(raised.value.info, mode="json")
     assert as_response["failures"][0]["error_type"] == "builtins.RuntimeError"
+
+
+def test_many_results_are_awaited_at_once(app, plait_worker):
+    """Most of these waits are paced, and some begin before their job has ended."""
+
+    @app.task(concurrency=50)
+    async def double(number: int) -> int:
+        return 2 * number
+
+    async def gather():
+        jobs = await double.aenqueue_many(map(double.prepare, range(500)))
+        results = asyncio.gather(*(job.aresult(HANG_S) for job in jobs))
+        await asyncio.to_thread(plait_worker, app)
+        return await results
+
+    assert asyncio.run(gather()) == list(range(0, 1_000, 2))
 
 
 def test_any_exception_is_recorded(app, plait_worker):
