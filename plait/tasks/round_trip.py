@@ -6,7 +6,7 @@ Valid JSON is not enough. A `Refund` with the fields of a `Charge` decodes as on
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from itertools import zip_longest
 from typing import Any
 
 from plait.client.messages.values import decode_json, encode_json
@@ -24,18 +24,25 @@ def encode_as(value: Any, annotation: Any) -> bytes:
 
 
 def _check_same(sent: Any, arrived: Any) -> None:
-    """Compare the types at each level. The values may differ, since a model's validators can change them."""
-    with suppress(ValueError):  # such as that of an array, which compares by element
+    try:
         if sent == arrived:
             return
-    for sent_part, arrived_part in _parts(sent, arrived):
+    except ValueError:  # an array compares by element, so only its type is checked
+        _parts(sent, arrived)
+        return
+    parts = _parts(sent, arrived)
+    if not parts and type(sent).__eq__ is not object.__eq__ and not isinstance(sent, list | tuple):
+        raise ValueError(
+            f"{sent!r:.100} would arrive as {arrived!r:.100}; a field is excluded, or a validator changes it again"
+        )
+    for sent_part, arrived_part in parts:
         _check_same(sent_part, arrived_part)
 
 
-def _parts(sent: Any, arrived: Any) -> Iterable[tuple[Any, Any]]:
+def _parts(sent: Any, arrived: Any) -> list[tuple[Any, Any]]:
     """Raises TypeError if the two are of different kinds."""
     if isinstance(sent, list | tuple) and isinstance(arrived, list | tuple):
-        return zip(sent, arrived, strict=False)
+        return list(zip_longest(sent, arrived))
     if isinstance(sent, Mapping) and isinstance(arrived, Mapping):
         for key in sent.keys() - arrived.keys():
             raise TypeError(f"the key {key!r:.100} would not arrive as it is; annotate the type of the keys")
@@ -45,8 +52,7 @@ def _parts(sent: Any, arrived: Any) -> Iterable[tuple[Any, Any]]:
             f"a {type(sent).__name__} would arrive as a {type(arrived).__name__}; annotate it with its own type, "
             "and give the members of a union a tag"
         )
-    fields = [(getattr(sent, name, None), getattr(arrived, name, None)) for name in _field_names(arrived)]
-    return [pair for pair in fields if pair[1] is not None]  # a model may exclude a field on purpose
+    return [(getattr(sent, name, None), getattr(arrived, name, None)) for name in _field_names(arrived)]
 
 
 def _field_names(value: Any) -> Iterable[str]:

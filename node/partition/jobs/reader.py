@@ -128,7 +128,7 @@ class JobReader:
         failures = status.notes_of(state, offset, Kind.ATTEMPT_FAILED)
         if ending is not None:
             status.describe_ended(report, ending, delivery)
-        elif delivery is None or (report.task and status.is_forgotten_dead_letter(state, offset, delivery)):
+        elif delivery is None or (_task_of(record) and status.is_forgotten_dead_letter(state, offset, delivery)):
             return None
         else:
             status.describe_unfinished(state, report, delivery)

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from plait import BadRequest, Client, PlaitError, Queue, Transaction
 from plait.cli.common.completers import QueueName
 from plait.cli.common.export_file import Exported, ExportReader, Start
+from plait.cli.common.imported_jobs import ImportedJobs
 from plait.cli.common.message_format import READ_BYTES, STANDARD_STREAM, LineInvalid, open_input
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit
@@ -123,6 +124,7 @@ class Importer:
         self._queue = queue
         # The queue may treat different priorities as equal, and must then get the messages in their order.
         queue.group_by_priority = False
+        self._jobs = ImportedJobs(queue)
         self._from_line = from_line
         self._is_edited = is_edited
         self._id = f"import-{uuid.uuid4().hex}"
@@ -223,6 +225,7 @@ class Importer:
     async def _store(self, messages: list[Exported], last_line: int, start: Start | None) -> None:
         """Store all of the messages or none."""
         queue = self._queue
+        messages = await self._jobs.with_free_ids(messages)
         transaction = self._client.transaction(self._id, timeout_s=TRANSACTION_TIMEOUT_S)
         try:
             async with transaction:

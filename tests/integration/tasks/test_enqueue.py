@@ -8,7 +8,7 @@ import sys
 import threading
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 from uuid import UUID, uuid4
 
 import pika
@@ -77,6 +77,14 @@ class RegularCustomer(Customer):
     discount: int = 5
 
 
+class Price(pydantic.BaseModel):
+    cents: Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
+
+
+class Draft(pydantic.BaseModel):
+    pages: int = pydantic.Field(0, exclude=True)
+
+
 @dataclasses.dataclass(eq=False)
 class Invoice:
     to: Customer | Supplier
@@ -89,6 +97,8 @@ class Invoice:
         (Customer, Supplier(name="a"), "Supplier would arrive as a Customer"),
         (list[Customer], [RegularCustomer(name="a")], "RegularCustomer would arrive as a Customer"),
         (Invoice, Invoice(Supplier(name="a")), "Supplier would arrive as a Customer"),
+        (Price, Price(cents=1), "100 would arrive as 10000"),
+        (Draft, Draft(pages=5), "5 would arrive as 0"),
         (str, b"abc", "bytes would arrive as a str"),
         (bytes, "abcd", "str would arrive as a bytes"),
         (dict[str, Any], {"total": Decimal(1)}, "Decimal would arrive as a str"),
@@ -115,6 +125,8 @@ def test_a_value_that_would_arrive_as_another_is_refused(app, plait_worker, anno
     ("annotation", "value"),
     [
         (float, 1),
+        (Draft, Draft()),
+        (list[int], ()),
         (list[int], (1, 2)),
         (Invoice, Invoice(Customer(name="a"))),
         (dict[UUID, set[int]], {uuid4(): {1}}),
@@ -294,6 +306,11 @@ def test_a_job_keeps_its_id_and_its_schedule_through_an_export(app, client, tmp_
         assert (job.info().id, job.status) == (info.id, info.status)
         assert info.due_at in (None, job.info().due_at)
     assert jobs[-1].retry().status == "waiting"
+
+    queue_command("import")  # again, which must not store a second job under any id
+    queue = client.queue("tasks")
+    assert len({info.id for info in queue.jobs(100)}) == queue.backlog().records == 10 + 2 * 7
+    assert {job.cancel().status for job in jobs} == {"cancelled"}
 
 
 TYPED = """
