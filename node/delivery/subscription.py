@@ -450,7 +450,10 @@ class SharedSubscription:
                 wait_ms = delay_ms or self._retry_delay_ms(state, has_failed)
             self.history.record(REQUEUED, first, last, state, log_time_ms + wait_ms if wait_ms else 0)
             was_seen = count_delivery or delay_ms > 0
-            if state.suspicion and was_seen:  # the record did not crash its consumer
+            if state.suspicion and was_seen and not count_delivery and state.attempts > 1:
+                # A crash may have taken its last attempt. It stays a suspect, so that a worker runs it again.
+                state = state._replace(suspicion=1)
+            elif state.suspicion and was_seen:  # the record did not crash its consumer
                 # `window.leave` lowers the count of suspects only for a state with a suspicion. `requeue` will
                 # pass it the cleared state, so lower the count here.
                 self.window.suspects -= last - first + 1

@@ -179,6 +179,27 @@ def test_job_is_not_given_up_for_a_crash_that_a_stuck_thread_has_caused(project)
     assert (project.events("started"), project.dead_letters(0)) == ([1, 1], {})
 
 
+def test_job_that_postpones_the_run_after_a_kill_is_not_given_up(project):
+    project.write("""
+    @app.queue("jobs", max_attempts=1)
+    def handle(text: str):
+        report("started")
+        wait_for("release")
+        if not os.path.exists("postponed"):
+            open("postponed", "w").close()
+            raise plait.Postpone(0.01)
+    """)
+    project.publish("one")
+    worker = project.start()
+    project.events("started", 1)
+    worker.kill()
+    worker.wait(HANG_S)
+    project.touch("release")
+    project.start()
+    project.wait_until_empty()
+    assert (len(project.events("started")), project.dead_letters(0)) == (3, {})
+
+
 @pytest.mark.verify
 def test_job_is_not_given_up_because_another_has_blocked_the_event_loop(project):
     project.write("""

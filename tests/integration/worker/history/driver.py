@@ -87,9 +87,11 @@ class Driver:
                 self._start_worker()
                 self._stop_worker(number, "terminate")
         elif fault == "pause":
+            start_s = time.monotonic()
             self._workers[number].send_signal(signal.SIGSTOP)
             time.sleep(self._random.uniform(0, 0.8))
             self._workers[number].send_signal(signal.SIGCONT)
+            self.record.pauses.append(Fault(start_s, time.monotonic(), number))
         elif fault == "restart node":
             self._brokers.nodes[node].stop()
             self._start_node(node)

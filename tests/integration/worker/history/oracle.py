@@ -40,6 +40,8 @@ class Record:
     """By worker."""
     stopped_s: dict = field(default_factory=dict)
     """When each worker was told to stop."""
+    pauses: list = field(default_factory=list)
+    """A `Fault` for each period in which a worker was suspended. Its time limits run on."""
     dead_letters: list = field(default_factory=list)
     """(job, error)."""
 
@@ -127,7 +129,7 @@ def _job_violations(job, calls, errors, record):
                 yield "came back before its delay"
             if call.opened_s < (previous.alive_s or 0) and previous.outcome != "time limit":
                 yield "ran twice at once"
-        if call.stop_reason == "time limit" and call.closed_s - call.opened_s < TIMEOUT_S - REPORT_DELAY_S:
+        if call.stop_reason == "time limit" and call.closed_s - _earliest_start_s(call, record) < TIMEOUT_S:
             yield "was stopped before its time limit"
         if call.step == "overrun":
             yield "was not stopped"
@@ -141,6 +143,15 @@ def _job_violations(job, calls, errors, record):
         yield "must not be dead, or not of this"
     elif not errors and (previous is None or previous.outcome != "return"):
         yield "is neither done nor dead"
+
+
+def _earliest_start_s(call, record):
+    """The call's clock may have started before a pause that has delayed its record."""
+    start_s = call.opened_s - REPORT_DELAY_S
+    for pause in record.pauses:
+        if pause.worker == call.worker and pause.start_s <= call.opened_s <= pause.end_s + REPORT_DELAY_S:
+            start_s = min(start_s, pause.start_s - REPORT_DELAY_S)
+    return start_s
 
 
 def _is_disturbed(call, until_s, faults):
