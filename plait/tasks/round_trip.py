@@ -31,7 +31,8 @@ def _check_same(sent: Any, arrived: Any) -> None:
         _parts(sent, arrived)
         return
     parts = _parts(sent, arrived)
-    if not parts and type(sent).__eq__ is not object.__eq__ and not isinstance(sent, list | tuple):
+    has_equality = any("__eq__" in vars(kind) for kind in type(sent).__mro__[:-1])
+    if not parts and has_equality and not isinstance(sent, list | tuple):
         raise ValueError(
             f"{sent!r:.100} would arrive as {arrived!r:.100}; a field is excluded, or a validator changes it again"
         )

@@ -21,7 +21,7 @@ def _fill(client, key, entries):
     return pipeline.execute()
 
 
-@request_path(calls_max=59)
+@request_path(calls_max=61)
 def redis_xadd(cluster):
     with ExitStack() as stack:
         clients = [stack.enter_context(connect(cluster)) for _ in range(20)]

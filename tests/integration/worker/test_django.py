@@ -222,7 +222,8 @@ flaky.using(priority=7).enqueue(), fail.enqueue(False), fail.enqueue(True), not_
         "double": [42],
         "flaky": [[2, True, 7], "builtins.OSError"],
     }
-    failed = sorted(error.rpartition(".")[2] for *_, error in project.events("FAILED"))
+    # The worker may exit before the thread of the task that it has stopped can report that.
+    failed = sorted(error.rpartition(".")[2] for name, *_, error in project.events("FAILED") if name != "stuck")
     assert failed == ["OSError", "Reject", "Reject", "ValueError", "ValueError"]
     assert (len(project.events("READY")), len(project.events("RUNNING"))) == (14, 15)
     errors = sorted(each.dead_letter_error.partition(":")[0] for each in dead.peek())

@@ -40,10 +40,10 @@ class Record:
     """By worker."""
     stopped_s: dict = field(default_factory=dict)
     """When each worker was told to stop."""
-    pauses: list = field(default_factory=list)
-    """A `Fault` for each period in which a worker was suspended. Its time limits run on."""
     dead_letters: list = field(default_factory=list)
     """(job, error)."""
+    pauses: list = field(default_factory=list)
+    """A `Fault` for each period in which a worker was suspended. Its time limits run on."""
 
 
 @dataclass
