@@ -30,6 +30,7 @@ Levels 5 to 10 are those of the releases (docs/operations/upgrades.md). A level 
     - Consumers: shares of a credit pool (ChangeShares), and `Blame.SEVERAL` for a connection that held several.
     - Redis: a run of commands as one log entry, which is the partition command 380 or a stamp with a program.
     - Leases: a release with a delay. Keeping them across connections: Blame.MOVING and the partition command 390.
+    - Crashes: the isolating lease owner, and the partition command 391.
     - Jobs: the attribute `job`, the entry flag HAS_OUTCOMES, the partition commands 400 to 405, a redrive of one
       offset, and a queue's `keep_jobs_ms` and `keep_jobs_bytes`.
     - Rate limits: fractions, limits per key and of subscriptions, and one for all partitions (BorrowPermitsRpc).

@@ -48,6 +48,7 @@ CONSUME_OPTIONS = {
     "probe": boolean,
     "keep": boolean,
     "throttled": boolean,
+    "isolates": boolean,
 }
 """Validators for the options of CONSUME."""
 

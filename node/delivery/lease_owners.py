@@ -1,6 +1,8 @@
 """The kinds of lease owner, which are told apart by the owner id in the replicated state.
 
 - A connection owner, `node.incarnation.number`, is an attached consumer. Its leases end with its connection.
+- An isolating owner, `node.incarnation.number.i`, is a connection owner that runs suspects alone by itself, as a
+  worker does. A lease that it loses counts only if it has marked the record as alone. It needs feature level 11.
 - An anonymous owner, `pull.<request id>`, is one receive request. Its leases end only at their deadline.
 - A kept owner, `pull.kept.<consumer id>`, is an anonymous owner. It has the leases of a consumer that is moving to
   another connection, until the new consumer adopts them. Only a command of feature level 11 creates one.
@@ -15,6 +17,7 @@
 from __future__ import annotations
 
 _ANONYMOUS = "pull."
+_ISOLATING = ".i"
 _KEPT = _ANONYMOUS + "kept."
 _NODE = "node."
 _SQS = "sqs."
@@ -38,6 +41,14 @@ def has_deadline(leased_ms: int, until_ms: int) -> bool:
 
 def anonymous_owner(request_id: str) -> str:
     return _ANONYMOUS + request_id
+
+
+def isolating_owner(consumer_id: str) -> str:
+    return consumer_id + _ISOLATING
+
+
+def is_isolating_owner(owner: str) -> bool:
+    return owner.endswith(_ISOLATING) and is_connection(owner)
 
 
 def kept_owner(consumer_id: str) -> str:
@@ -84,4 +95,9 @@ def connection_of(owner: str) -> tuple[int, ...]:
     """Return (node, incarnation, number) for a connection owner, the first two for a node owner, or else ()."""
     if owner.startswith(_NODE):
         return tuple(map(int, owner.split(".")[1:3]))
-    return tuple(map(int, owner.split("."))) if is_connection(owner) else ()
+    return tuple(map(int, owner.split(".")[:3])) if is_connection(owner) else ()
+
+
+def consumer_number(owner: str) -> int:
+    """Return the number of an attached consumer, which is unique on its node."""
+    return int(owner.removesuffix(_ISOLATING).rsplit(".", 1)[1])

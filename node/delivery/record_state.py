@@ -47,6 +47,8 @@ class RecordState(NamedTuple):
     """Deliveries that do not count toward `max_deliveries`: they were not lost through this record's fault."""
     suspicion: int = 0
     """Consecutive leases lost to a crash or timeout. Above 0, the record is a suspected poison message."""
+    is_alone: bool = False
+    """Whether the lease holder has said that it is processing no other record, so that a crash is this one's."""
 
     @property
     def attempts(self) -> int:
@@ -72,16 +74,19 @@ class RecordState(NamedTuple):
             shift.of(self.leased_ms),
             self.excused,
             self.suspicion,
+            self.is_alone,
         )
 
     def to_snapshot(self) -> list[int | str]:
-        """Return the fields as a list, omitting `excused` and `suspicion` if both are 0."""
-        return list(self if self.excused or self.suspicion else self[:-2])
+        """Return the fields as a list, omitting the last three as far as they are not in use."""
+        if self.is_alone:
+            return list(self)
+        return list(self[:-1] if self.excused or self.suspicion else self[:-3])
 
 
 SUSPICION_MAX = 5
 """A lease that is lost together with others does not count toward `max_deliveries`, since any of the records may
-be at fault. After this many losses in a row, it counts anyway.
+be at fault. After this many losses in a row, it counts anyway, unless its owner isolates suspects.
 """
 
 

@@ -61,6 +61,7 @@ from node.delivery.inflight_window import InflightWindow
 from node.delivery.lease_owners import (
     counts_every_timeout,
     is_connection,
+    is_isolating_owner,
     is_kept_owner,
     is_share_owner,
     is_sqs_owner,
@@ -450,10 +451,9 @@ class SharedSubscription:
                 wait_ms = delay_ms or self._retry_delay_ms(state, has_failed)
             self.history.record(REQUEUED, first, last, state, log_time_ms + wait_ms if wait_ms else 0)
             was_seen = count_delivery or delay_ms > 0
-            if state.suspicion and was_seen and not count_delivery and state.attempts > 1:
-                # A crash may have taken its last attempt. It stays a suspect, so that a worker runs it again.
-                state = state._replace(suspicion=1)
-            elif state.suspicion and was_seen:  # the record did not crash its consumer
+            # An isolating owner also postpones records that it has not run, which proves nothing about them.
+            may_have_waited = not count_delivery and not state.is_alone and is_isolating_owner(state.consumer)
+            if state.suspicion and was_seen and not may_have_waited:  # the record did not crash its consumer
                 # `window.leave` lowers the count of suspects only for a state with a suspicion. `requeue` will
                 # pass it the cleared state, so lower the count here.
                 self.window.suspects -= last - first + 1
@@ -477,6 +477,12 @@ class SharedSubscription:
             return settled
         cancelled = [part for _, first, last in items for part in self.cancelling.within(first, last)]
         return Renewed(settled.records, settled.lost, cancelled) if cancelled else settled
+
+    def mark_alone(self, items: Iterable[LeaseItem], is_alone: bool) -> Settled:
+        def mark_run(first: int, last: int, state: RecordState) -> None:
+            self.window.states.assign(first, last, state._replace(is_alone=is_alone))
+
+        return self._settle(items, mark_run)
 
     def _settle(self, items: Iterable[LeaseItem], change: Callable[[int, int, RecordState], None]) -> Settled:
         """Call `change` for each offset range in `items` that is still held under the item's lease id."""
@@ -734,18 +740,12 @@ class SharedSubscription:
             self.requeue(first, last, state, log_time_ms, delay_ms)
             return
 
-        # Any of the consumer's records may have crashed it, so all become suspects. The delivery counts only for
-        # a record that was held alone, or has been a suspect too often.
+        # Any of the consumer's records may have crashed it, so all become suspects.
         # Runs are requeued one by one, so the consumer's last record would seem to have been held alone.
         # `lost_several` is the set of consumers that held more than one.
         if self.leased_by(state.consumer) > 1:
             window.lost_several[state.consumer] = None
-        # "Alone" also requires that the connection held no records elsewhere. SOLE and SEVERAL say whether it did.
-        # Otherwise a record that was already a suspect is taken to be alone, because it was delivered that way.
-        was_isolated = state.suspicion > 0 and loss.blame != Blame.SEVERAL
-        held_none_elsewhere = loss.blame == Blame.SOLE or was_isolated
-        alone = held_none_elsewhere and state.consumer not in window.lost_several
-        is_at_fault = consumer_failed and (alone or state.suspicion >= SUSPICION_MAX)
+        is_at_fault = consumer_failed and self._is_to_blame(state, loss.blame)
         if consumer_failed and not state.suspicion:
             # `requeue` will pass the new state to `window.leave`, which then subtracts these records from the
             # count of suspects although they were never in it. Make up for that in advance.
@@ -754,6 +754,17 @@ class SharedSubscription:
         suspicion = state.suspicion + 1 if consumer_failed else state.suspicion
         state = state._replace(excused=excused, suspicion=suspicion)
         self.requeue(first, last, state, log_time_ms, delay_ms)
+
+    def _is_to_blame(self, state: RecordState, blame: int) -> bool:
+        """Return whether its consumer's crash or timeout counts against a record."""
+        if is_isolating_owner(state.consumer):
+            return state.is_alone
+        # Of other consumers, the broker knows only what they held. SOLE and SEVERAL say whether the connection
+        # held records elsewhere. Otherwise a suspect is taken to be alone, because it was delivered that way.
+        was_isolated = state.suspicion > 0 and blame != Blame.SEVERAL
+        held_none_elsewhere = blame == Blame.SOLE or was_isolated
+        was_held_alone = held_none_elsewhere and state.consumer not in self.window.lost_several
+        return was_held_alone or state.suspicion >= SUSPICION_MAX
 
     def mark_cancelling(self, first: int, last: int) -> None:
         if self.cancelling is None:

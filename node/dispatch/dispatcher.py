@@ -32,7 +32,7 @@ from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import Waiter
 from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, LeasedRun, Reservation
 from node.dispatch.lease_selector import LeaseSelector
-from node.dispatch.poison_isolation import BatchRoom, fit_batch, isolation_ms
+from node.dispatch.poison_isolation import BatchRoom, fit_batch, is_suspect_for, isolation_ms
 from node.dispatch.soft_leases import SoftLeases
 from node.records.archive_cache import RETRY_MS
 from node.records.cache import RecordCache
@@ -708,6 +708,8 @@ class Dispatcher:
         isolation = consumer.isolation
         # Next in line are `ordinary` records, and then a suspect that has lost `suspicion` leases in a row.
         ordinary, suspicion = pool.selector.next_suspect(wanted, proposed_next)
+        if suspicion and not is_suspect_for(consumer.consumer_id, suspicion):
+            ordinary = wanted
         allowed = isolation.limit(self.now_ms, wanted, held, ordinary, suspicion)
         if not allowed:
             self.retry_ms = min(self.retry_ms or isolation.retry_ms, isolation.retry_ms)
@@ -719,7 +721,9 @@ class Dispatcher:
         if not shared.window.suspects or consumer.reserved + shared.leased_by(consumer.consumer_id) != 1:
             return 0
         state = shared.window.states.get(offset)
-        return isolation_ms(state.suspicion) if state is not None else 0
+        if state is None or not is_suspect_for(consumer.consumer_id, state.suspicion):
+            return 0
+        return isolation_ms(state.suspicion)
 
     def _credit(self, pool: _ConsumerPool, consumer: Consumer) -> int:
         """Return the unused prefetch. Leased records whose ack is in flight (`acking`) no longer use it."""

@@ -13,10 +13,12 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from node.delivery.lease_owners import is_isolating_owner
 from node.delivery.record_state import SUSPICION_MAX
 from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range
 from node.structures.run_map import HIGHEST_OFFSET
+from plait.wire.native.features import ISOLATION_CRASHES_MIN
 
 ISOLATION_MS = 2_000
 """How long a consumer with a suspected poison message gets no other; quadrupled each time the message fails."""
@@ -29,6 +31,11 @@ TWICE_ALONE_FROM = 5
 
 One such attempt may not be enough, because a client may merge the batches that it gets from several nodes.
 """
+
+
+def is_suspect_for(owner: str, suspicion: int) -> bool:
+    """Return whether `owner` should get a record alone that has lost `suspicion` leases in a row."""
+    return suspicion >= (ISOLATION_CRASHES_MIN if is_isolating_owner(owner) else 1)
 
 
 def isolation_ms(suspicion: int) -> int:

@@ -20,7 +20,7 @@ from itertools import islice
 from typing import Any, Protocol
 
 from cluster.placement.leader_lookup import LeaderSearch, Wait
-from node.delivery.lease_owners import NO_DEADLINE_MS
+from node.delivery.lease_owners import NO_DEADLINE_MS, consumer_number
 from node.delivery.record_state import CRASHED, Blame, Loss
 from node.dispatch.consumer import (
     DEFAULT_DISPATCH_OPTIONS,
@@ -104,7 +104,7 @@ class ConsumerProxy:
     ) -> None:
         self.group = group
         self.consumer_id = consumer_id
-        self.number = int(consumer_id.rsplit(".", 1)[1])  # the id ends with a number unique on this node
+        self.number = consumer_number(consumer_id)
         self.subscription = subscription
         self.prefetch = prefetch
         self.lease_ms = lease_ms

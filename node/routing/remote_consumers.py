@@ -18,6 +18,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from node.delivery.lease_owners import consumer_number
 from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
 from node.dispatch.credit_shares import Share, ShareChange, ShareReport
 from node.partition.consuming.orphaned_leases import has_owner_without_deadline
@@ -98,7 +99,7 @@ class Session(Actor):
 
     def attach(self, request: AttachConsumer) -> Promise[Response]:
         """Attach a remote consumer. Resolves once the partition has accepted it."""
-        number = int(request.consumer_id.rsplit(".", 1)[1])  # the id ends with the consumer's number
+        number = consumer_number(request.consumer_id)
         consumer = Consumer(
             request.consumer_id,
             request.subscription,

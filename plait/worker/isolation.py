@@ -1,6 +1,7 @@
 """Runs a message that keeps crashing its worker alone in the process, so that no other gets the blame.
 
-The broker counts a crash against a message only if the connection held no other.
+Rule: a crash counts against a message only while the broker has its mark, and it has the mark only while no other
+attempt is running in this process. What else the worker holds, or is about to receive, does not matter.
 """
 
 from __future__ import annotations
@@ -9,15 +10,17 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 import anyio
-from anyio.abc import TaskGroup
 
 from plait.wire.errors import PlaitError
+from plait.wire.native.features import ISOLATION_CRASHES_MIN
+from plait.worker.run import Run
 from plait.worker.slots import Slots
 
-CRASHES_MIN = 2
-"""After one crash, such as a kill during a deploy, the messages run as usual."""
-ALONE_S = (10, 100, 1_000)
-"""How long a message may hold up the worker's other messages, after CRASHES_MIN crashes and after more."""
+ALONE_S = 10
+"""How long a message may hold up the others at first. Each further crash multiplies that by ten."""
+GROWTHS_MAX = 6
+WAIT_MAX_S = 1_000
+"""The longest wait for the other attempts to end. A stuck one never does."""
 POLL_S = 0.05
 
 
@@ -28,32 +31,34 @@ class Isolation:
         self.is_taken = False
 
     @asynccontextmanager
-    async def alone(self, crashes: int, tasks: TaskGroup) -> AsyncIterator[None]:
-        """Pause all consumers, and wait until the caller's message is the only one that the worker holds."""
+    async def alone(self, run: Run) -> AsyncIterator[None]:
+        """Pause all consumers, and wait until no other attempt is running. Raises PlaitError."""
         assert not self.is_taken, "one message at a time"
-        limit_s = ALONE_S[min(max(0, crashes - CRASHES_MIN), len(ALONE_S) - 1)]
+        limit_s = ALONE_S * 10 ** min(run.crashes - ISOLATION_CRASHES_MIN, GROWTHS_MAX)
         turn = anyio.CancelScope()
         self._set_taken(True)
-        tasks.start_soon(self._resume_after, turn)
+        run.tasks.start_soon(self._resume_after, turn, run)
         try:
-            with anyio.move_on_after(limit_s) as waiting:
-                await self._wait_for_others()
-            turn.deadline = anyio.current_time() + (0 if waiting.cancelled_caught else limit_s)
+            if await self._others_end_within(min(limit_s, WAIT_MAX_S)):
+                await run.consumer._mark_alone(run.message, True)
+                turn.deadline = anyio.current_time() + limit_s
+            else:
+                turn.cancel()
             yield
         finally:
             turn.cancel()
 
-    async def _wait_for_others(self) -> None:
-        while sum(slots.busy for slots in self.slots) > 1:  # noqa: ASYNC110 - this wait is rare
-            await anyio.sleep(POLL_S)
-        for slots in self.slots:
-            with suppress(PlaitError):
-                await slots.flush()
+    async def _others_end_within(self, limit_s: float) -> bool:
+        with anyio.move_on_after(limit_s) as waiting:
+            while sum(slots.busy for slots in self.slots) > 1:  # noqa: ASYNC110 - this wait is rare
+                await anyio.sleep(POLL_S)
+        return not waiting.cancelled_caught
 
-    async def _resume_after(self, turn: anyio.CancelScope) -> None:
+    async def _resume_after(self, turn: anyio.CancelScope, run: Run) -> None:
         try:
             with turn:
                 await anyio.sleep_forever()
+            await _remove_mark(run)
         finally:
             self._set_taken(False)
 
@@ -61,3 +66,12 @@ class Isolation:
         self.is_taken = is_taken
         for slots in self.slots:
             slots.set_isolating(is_taken)
+
+
+async def _remove_mark(run: Run) -> None:
+    """The mark also ends with the lease."""
+    while run.message.is_unsettled and run.message.has_lease:
+        with suppress(PlaitError):
+            await run.consumer._mark_alone(run.message, False)
+            return
+        await anyio.sleep(POLL_S)

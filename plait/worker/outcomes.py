@@ -2,8 +2,8 @@
 
 Rules:
 - A message is acknowledged only if its handler has returned, and was not stopped.
-- It is given up for crashes only after it has run alone, because the broker cannot always tell whose they were.
-- It uses an attempt only for its own failure, which includes its time limit and the death of its process.
+- It uses an attempt only for its own failure, which includes its time limit, the death of its process in the
+  pool, and a crash of the worker while it ran alone.
 - Error hooks hear only of the retries and dead letters that the worker itself brings about.
 """
 
@@ -25,7 +25,6 @@ from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject, St
 from plait.worker.decode_grace import DecodeGrace
 from plait.worker.failures import application_traceback, summary
 from plait.worker.hooks import HandlerFailure
-from plait.worker.isolation import CRASHES_MIN
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage, Refusal, reply_of
 from plait.worker.metrics import Outcome
@@ -80,10 +79,6 @@ class Outcomes:
         if run.number > self.max_attempts:
             await self._read_limit()
         return run.number > self.max_attempts
-
-    def is_blame_in_doubt(self, run: Run) -> bool:
-        """Return whether an exhausted message has lost its last attempt to a crash, without having run alone."""
-        return 0 < run.crashes <= CRASHES_MIN and run.number == self.max_attempts + 1
 
     async def on_exhausted(self, run: Run) -> Outcome:
         text = f"No attempts left after {run.number}. {_UNSEEN_FAILURES}"

@@ -28,7 +28,6 @@ class Processor:
         self.name = plan.handler.name
         self.source = registration.source
         self.outcomes = outcomes
-        self.is_pooled = plan.is_pooled
         self._around = around
         self._task_name = registration.task_name
         self._timeout_s = registration.policy.timeout_s
@@ -43,6 +42,7 @@ class Processor:
 
     async def process(self, run: Run) -> None:
         """Raises PlaitError if the message cannot be settled."""
+        run.is_attempted = True
         run.name = (self._task_name and self._task_name(run.message)) or self.name
         outcome: Outcome = "interrupted"
         try:

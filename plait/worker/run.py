@@ -30,6 +30,7 @@ class Run:
     crashes: int = 0
     """The deliveries in a row before this one that ended in a crash or a lease timeout."""
     is_exhausted: bool = False
+    is_attempted: bool = False
     calls: list[Call] = field(default_factory=list)
     """The threads and the task that the attempt has started."""
     name: str = ""

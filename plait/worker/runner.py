@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 
 import anyio
 
@@ -11,8 +12,9 @@ from plait.client.messages.types import Leased
 from plait.client.queues.consumer import Consumer
 from plait.client.runtime.backoff import JitteredBackoff
 from plait.wire.errors import LeaseLost, NotFound, PlaitError, Unavailable
+from plait.wire.native.features import ISOLATION_CRASHES_MIN
 from plait.worker.attempt import task_of
-from plait.worker.isolation import CRASHES_MIN, Isolation
+from plait.worker.isolation import Isolation
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage
 from plait.worker.processor import Processor
@@ -76,6 +78,7 @@ class Runner:
         for processor in processors:
             processor.outcomes.limit_attempts(settings.get("max_deliveries"))
         consumer = await source.consume(self._client, self.slots.count)
+        consumer._isolate_suspects()
         await consumer.start()
         is_routed = settings.get("dead_letter_exchange") is not None
         logger.info(
@@ -141,7 +144,11 @@ class Runner:
             logger.warning(
                 "Cannot settle %s, so it may be handled again: %s", self._outcomes.describe(message), error
             )
-            message.nack_soon(self._outcomes.backoff_s)
+            if run.is_attempted:
+                message.nack_soon(self._outcomes.backoff_s)
+            else:
+                with suppress(PlaitError):
+                    await run.consumer.postpone(message, BUSY_DELAY_S)
         finally:
             run.consumer.release_soon(message)  # if cancelled before settling: not the message's failure
             self.slots.give_back(message, run.calls)
@@ -171,17 +178,14 @@ class Runner:
                     break
             else:
                 raise lease_lost(message.partition, message.offset, "ack")
-        is_suspect = run.crashes >= CRASHES_MIN
         if await outcomes.is_exhausted(run):
-            is_suspect = outcomes.is_blame_in_doubt(run)
-            run.is_exhausted = not is_suspect
+            run.is_exhausted = True
             run.number = outcomes.max_attempts
-        isolation = self._isolation
-        if processor.is_pooled or not is_suspect:  # in the pool, a crash ends only the message's own process
+        if run.is_exhausted or run.crashes < ISOLATION_CRASHES_MIN:
             await processor.process(run)
-        elif isolation.is_taken:  # the consumer is paused, and postponing would reset the count of crashes
-            run.consumer.release_soon(message)
+        elif self._isolation.is_taken:
+            run.consumer.release_soon(message)  # the consumer is paused, so another worker may get it
         else:
             logger.warning("Running %s alone, after %d crashes", self._outcomes.describe(message), run.crashes)
-            async with isolation.alone(run.crashes, run.tasks):
+            async with self._isolation.alone(run):
                 await processor.process(run)

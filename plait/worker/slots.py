@@ -60,10 +60,6 @@ class Slots:
         self._is_isolating = is_isolating
         self._update_flow()
 
-    async def flush(self) -> None:
-        if self.consumer is not None:
-            await self.consumer.flush()
-
     def _free_after(self, position: Position, calls: list[Call]) -> None:
         for call in calls:
             if not call.ended.is_set():

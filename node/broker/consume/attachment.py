@@ -66,6 +66,8 @@ def settle_command(
             return leases.nack(subscription, encoded)
         case "progress":
             return jobs.report_progress(subscription, encoded, text)
+        case "alone" | "not_alone":
+            return leases.mark_alone(subscription, encoded, action == "alone")
         case "reject":
             if text:
                 return leases.reject(subscription, encoded, shorten_error(text))
@@ -198,7 +200,7 @@ class Attachment:
         except PlaitError as error:
             return rejected(error)
         proxy = self._proxies[partition]
-        if action not in ("extend", "progress"):
+        if action not in ("extend", "progress", "alone", "not_alone"):
             proxy.on_settled(items)
             if self._suspect is not None:
                 for lease_id, _, _ in items:

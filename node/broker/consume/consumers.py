@@ -9,12 +9,13 @@ from msgspec import Struct
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
+from cluster.model.features import LEVEL_11
 from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
 from node.broker.auto_delete.exclusive_queues import ExclusiveQueues
 from node.broker.consume.attachment import Attachment, Attachments
 from node.broker.consume.subscriptions import TopicSubscriptions
 from node.broker.service import BrokerContext, BrokerService
-from node.delivery.lease_owners import NO_DEADLINE_MS
+from node.delivery.lease_owners import NO_DEADLINE_MS, isolating_owner
 from node.dispatch.consumer import UNRANKED, DispatchOptions
 from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter, DeliveryReceiver
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -39,6 +40,8 @@ class ConsumerOptions(Struct, frozen=True):
     """Whether this must be the queue's only consumer."""
     hold: bool = False
     """Consume as in AMQP: leases have no deadline, and consumers take turns record by record."""
+    isolates: bool = False
+    """Whether the client runs suspects alone by itself, and marks them; see node/delivery/lease_owners.py."""
 
 
 class ConsumerService(BrokerService):
@@ -83,10 +86,12 @@ class ConsumerService(BrokerService):
 
         def create_proxy(partition: int, group: int, share: int) -> ConsumerProxy:
             # `attachment` is assigned below, before it first calls this function.
+            consumer_id = self._new_consumer_id()
+            isolates = options.isolates and self._attachments.catalogue.features >= LEVEL_11
             return ConsumerProxy(
                 self.router,
                 group,
-                self._new_consumer_id(),
+                isolating_owner(consumer_id) if isolates else consumer_id,
                 subscription,
                 share,
                 lease_ms,

@@ -180,6 +180,15 @@ def adopt(
     return shared.adopt(items, consumer) if shared else _all_lost(items)
 
 
+@command(391, since=LEVEL_11, settles=True)
+def mark_alone(
+    state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], is_alone: bool, /
+) -> Settled:
+    """Record whether the holder is processing only these records. The mark ends with their lease."""
+    shared = state.shared.get(subscription)
+    return shared.mark_alone(items, is_alone) if shared else _all_lost(items)
+
+
 @command(271, settles=True)
 def set_visibility(
     state: State, _: int, log_time_ms: int, subscription: str, items: Sequence[LeaseItem], hidden_ms: int, /

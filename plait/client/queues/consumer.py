@@ -34,7 +34,7 @@ from anyio.lowlevel import checkpoint
 from msgspec import Raw, msgpack
 
 from plait.client.messages.lease_watches import LeaseWatches
-from plait.client.messages.leases import Lease, LeaseTracker, Settlement
+from plait.client.messages.leases import Lease, LeaseTracker, Settlement, lease_lost
 from plait.client.messages.types import Leased
 from plait.client.network.connection import Connection, Reply, closed_error, ignore_reply
 from plait.client.network.metadata import current_partition_count
@@ -59,7 +59,7 @@ from plait.wire.errors import (
     SettingInvalid,
 )
 from plait.wire.native.declaration import Request
-from plait.wire.native.features import FEATURE_JOBS, FEATURE_KEEP, FEATURE_POSTPONE
+from plait.wire.native.features import FEATURE_JOBS, FEATURE_KEEP, FEATURE_POSTPONE, FEATURE_WORKERS
 from plait.wire.native.pinning import PinnedName
 from plait.wire.native.requests.core import Cancel, Consume, KeepLeases, Ping, Settle
 from plait.wire.native.requests.jobs import SettleJobs
@@ -97,6 +97,7 @@ class Attachment:
         options: dict[str, Any] | None = None,
         subscription: str = "",
         prefetch_bytes: int = PREFETCH_BYTES,
+        isolates: bool = False,
     ) -> None:
         """`options` are sent with CONSUME. If `subscription` is set, `queue` names its topic."""
         connection.check_usable()
@@ -129,6 +130,7 @@ class Attachment:
         """The error of a failed `ack_soon`, `nack_soon` or `reject_soon`, raised by the next `flush`."""
         self.closed = False
         self._auto_extend = auto_extend
+        self._isolates = isolates
         self.tag = connection.new_tag()
         self._flow = FlowControl(connection, self.tag, prefetch_bytes)
         """Pauses delivery while `_runs` holds too many bytes. Its `clear` also resumes delivery."""
@@ -253,6 +255,21 @@ class Attachment:
         if has_missed_probe and self._auto_extend and self._gap is None:
             self.tracker.renew(self.connection.loop.time(), older_s=0.0, span_ms=self.lease_ms)
         return self.watches.add(message, on_lost, on_cancel)
+
+    async def mark_alone(self, message: Leased, is_alone: bool) -> None:
+        """Raises LeaseLost. A cluster that is still being upgraded needs no mark, because it decides by itself."""
+        lease, offset = message.lease, message.offset
+        action = "alone" if is_alone else "not_alone"
+        if lease.incarnation != self.tracker.incarnation:
+            raise lease_lost(lease.partition, offset, action)
+        if not self.connection.supports(FEATURE_WORKERS):
+            return
+        settlement = self.tracker.settle_ranges(lease.partition, [(lease.lease_id, offset, offset)], action)
+        try:
+            await settlement.confirmed(offset)
+        except PlaitError as error:
+            if error.details.get("reason") != FEATURE_LEVEL:
+                raise
 
     async def flush(self) -> None:
         """Wait until all acks, nacks and rejects are confirmed. Raises the errors of `*_soon` calls."""
@@ -457,6 +474,8 @@ class Attachment:
         options = {**self.options, "probe": True}
         if keeps:
             options["keep"] = True
+        if self._isolates and self.connection.supports(FEATURE_WORKERS):
+            options["isolates"] = True
         if self._gap is not None:
             options["throttled"] = True
             self._flow.start_paused()
@@ -875,7 +894,7 @@ class Consumer:
 
     def __init__(
         self,
-        attach: Callable[[], Attachment],
+        attach: Callable[..., Attachment],
         prefetch: int,
         partitions: int = 1,
         idle_timeout_s: Duration | None = None,
@@ -932,6 +951,14 @@ class Consumer:
         self._paused = paused
         if self._attachment is not None:
             self._attachment.set_paused(paused)
+
+    def _isolate_suspects(self) -> None:
+        """Have crashes count only against messages that `_mark_alone` has named. Call this before `start`."""
+        self._attach = partial(self._attach, isolates=True)
+
+    async def _mark_alone(self, message: Leased, is_alone: bool) -> None:
+        assert self._attachment is not None, "the message is from this consumer"
+        await self._attachment.mark_alone(message, is_alone)
 
     def watch_lease(
         self, message: Leased, callback: Callable[[], None], on_cancel: Callable[[], None] | None = None

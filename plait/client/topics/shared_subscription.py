@@ -60,7 +60,7 @@ class SharedConsumer(Consumer):
         prefetch_bytes: int = PREFETCH_BYTES,
         idle_timeout_s: Duration | None = None,
     ) -> None:
-        def attach() -> Attachment:
+        def attach(isolates: bool = False) -> Attachment:
             attachment = Attachment(
                 connection,
                 topic,
@@ -69,6 +69,7 @@ class SharedConsumer(Consumer):
                 auto_extend,
                 subscription=request.subscription,
                 prefetch_bytes=prefetch_bytes,
+                isolates=isolates,
             )
             attachment.subscribe_request = request
             return attachment

@@ -30,7 +30,12 @@ FEATURE_LAG = "lag"
 FEATURE_POSTPONE = "postpone"
 """Broker feature: the action "release" honours `span_ms`, or is refused below feature level 11."""
 FEATURE_WORKERS = "workers"
-"""Broker feature: CHANGE_IF, NAME_CLIENT and CONSUMERS."""
+"""Broker feature: CHANGE_IF, NAME_CLIENT, CONSUMERS, the option `isolates` of CONSUME, and its SETTLE actions."""
+ISOLATION_CRASHES_MIN = 2
+"""A consumer with the option `isolates` runs a message alone after this many crashes.
+
+After one, such as a kill during a deploy, its messages are delivered and run as usual.
+"""
 FEATURE_KEEP = "keep"
 """Broker feature: KEEP_LEASES, ADOPT_LEASES, and the options `keep` and `throttled` of CONSUME."""
 FEATURE_JOBS = "jobs"

@@ -102,6 +102,9 @@ NO_CLIENT: dict[str, list[str]] = {
         "partition due_step budget_or_loss blame =7",
         "partition node_restarted_step budget_or_loss blame =7",
     ],
+    "Only a worker sends it, after two crashes, and ignores a refusal. See test_crash_blame.py.": [
+        "partition mark_alone"
+    ],
     "A cancel or a retry first looks the message up, and that is refused.": [
         "partition cancel",
         "partition hasten",

@@ -9,11 +9,19 @@ import anyio
 import pytest
 
 import plait
+from cluster.model.features import upgrade_error
+from node.broker.consume.attachment import Attachment
+from replication.runtime.promise import rejected
 from tests.integration.virtual_time import in_virtual_time
 
 
-async def crash(plait_broker, held: dict[str, int], acked: str = "", in_transaction: bool = False) -> None:
-    """Take this many messages from each queue, and lose the connection. Those of the queue `acked` are settled."""
+async def crash(
+    plait_broker, held: dict[str, int], acked: str = "", in_transaction: bool = False, marks=None
+) -> None:
+    """Take this many messages from each queue, and lose the connection. Those of the queue `acked` are settled.
+
+    With `marks`, the consumers are like a worker's, and it says whether a queue's first message is alone.
+    """
     environment = plait_broker.connect.keywords["environment"]
     streams = []
 
@@ -29,8 +37,13 @@ async def crash(plait_broker, held: dict[str, int], acked: str = "", in_transact
                 plait_broker.connect(environment=replace(environment, connect=dial_once))
             )
             for name, count in held.items():
-                consumer = await stack.enter_async_context((await client.queue(name)).consume())
+                consumer = (await client.queue(name)).consume()
+                if marks is not None:
+                    consumer._isolate_suspects()
+                await stack.enter_async_context(consumer)
                 messages = [await anext(consumer) for _ in range(count)]
+                for is_alone in (marks or {}).get(name, ()):
+                    await consumer._mark_alone(messages[0], is_alone)
                 if name == acked and in_transaction:
                     async with client.transaction("worker") as transaction:
                         await transaction.ack(*messages)
@@ -86,3 +99,60 @@ async def test_a_message_that_was_held_alone_counts_at_once(plait_broker, partit
         await queue_with_a_message(client, "reports", partitions)
         await crash(plait_broker, {"reports": 1, "images": 1}, "reports", in_transaction)
         assert await counts(images) == [(1, 1)]
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@in_virtual_time
+async def test_a_crash_of_a_worker_counts_only_against_the_message_that_it_has_marked(plait_broker, partitions):
+    async with plait_broker.connect() as client:
+        images = await queue_with_a_message(client, "images", partitions)
+        reports = await queue_with_a_message(client, "reports", partitions)
+        for crashes in range(1, 9):
+            await crash(plait_broker, {"images": 1, "reports": 1}, marks={"images": [True]})
+            assert (await counts(images), await counts(reports)) == ([(crashes, crashes)], [(crashes, 0)])
+        await crash(plait_broker, {"images": 1}, marks={})
+        await crash(plait_broker, {"images": 1}, marks={"images": [True, False]})
+        assert await counts(images) == [(10, 8)]
+
+
+@in_virtual_time
+async def test_below_the_feature_level_a_refused_mark_does_not_stop_the_job(plait_broker, monkeypatch):
+    refusal = upgrade_error(11, ["n2"])
+    async with plait_broker.connect() as client:
+        images = await queue_with_a_message(client, "images", 1)
+        async with images.consume() as consumer:
+            message = await anext(consumer)
+            with monkeypatch.context() as patch:
+                patch.setattr(Attachment, "settle", lambda *_: rejected(refusal))
+                await consumer._mark_alone(message, True)
+            await message.ack()
+        assert await counts(images) == []
+
+
+@pytest.mark.parametrize(("is_alone", "crashes"), [(False, 1), (True, 0)])
+@in_virtual_time
+async def test_postponing_clears_a_workers_suspect_only_if_it_was_alone(plait_broker, is_alone, crashes):
+    async with plait_broker.connect() as client:
+        images = await queue_with_a_message(client, "images", 1)
+        await crash(plait_broker, {"images": 1}, marks={})
+        consumer = images.consume()
+        consumer._isolate_suspects()
+        async with consumer:
+            message = await anext(consumer)
+            await consumer._mark_alone(message, is_alone)
+            await consumer.postpone(message, 60)
+        assert await counts(images) == [(crashes, 0)]
+
+
+@in_virtual_time
+async def test_after_one_crash_a_worker_gets_all_its_messages_at_once(plait_broker):
+    async with plait_broker.connect() as client:
+        images = await queue_with_a_message(client, "images", 1)
+        await images.publish_many([b"job"] * 19)
+        await crash(plait_broker, {"images": 20}, marks={})
+        assert await counts(images) == [(1, 0)] * 20
+        consumer = images.consume()
+        consumer._isolate_suspects()
+        async with consumer:
+            await anext(consumer)
+            assert len(await images.peek(20, state="leased")) == 20

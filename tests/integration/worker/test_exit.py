@@ -136,7 +136,7 @@ def test_port_that_is_in_use_is_reported(project):
 def test_long_job_that_has_seen_two_kills_holds_up_other_queues_only_briefly(project):
     project.write("""
     import plait.worker.isolation
-    plait.worker.isolation.ALONE_S = [0.2]
+    plait.worker.isolation.ALONE_S = 0.2
 
     app.queue("jobs")(lambda value: (report("started"), wait_for("never")))
     app.queue("other")(lambda value: report("other"))
@@ -177,6 +177,29 @@ def test_job_is_not_given_up_for_a_crash_that_a_stuck_thread_has_caused(project)
     project.start()
     project.wait_until_empty()
     assert (project.events("started"), project.dead_letters(0)) == ([1, 1], {})
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_job_that_crashes_each_worker_at_its_start_costs_other_jobs_no_attempt(project, pool):
+    project.write(f"""
+    @app.queue("images", max_attempts=6, pool="{pool}")
+    def resize(text: str):
+        os.kill(os.getppid() if "{pool}" == "processes" else os.getpid(), signal.SIGKILL)
+
+    @app.queue("jobs", max_attempts=1)
+    def healthy(attempt: plait.Attempt):
+        report("started", attempt.number)
+        time.sleep(0.3)
+    """)
+    project.publish("poison", queue="images")
+    project.publish("one", "two")
+    for _ in range(2 + 6):
+        assert project.start().wait(HANG_S) == -signal.SIGKILL
+    project.start()
+    assert list(project.dead_letters(1, queue="images")) == ["poison"]
+    project.wait_until_empty()
+    assert (set(project.events("started")), project.dead_letters(0)) == ({1}, {})
 
 
 def test_job_that_postpones_the_run_after_a_kill_is_not_given_up(project):

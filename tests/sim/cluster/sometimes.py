@@ -193,7 +193,12 @@ STATES = {
         "node restarted",
         "lease kept",
     ),
-    "credit": ("undelivered lease requeued", "crash with several messages", "partition added to a consumer"),
+    "credit": (
+        "undelivered lease requeued",
+        "crash with several messages",
+        "partition added to a consumer",
+        "suspect delivered to an isolating consumer",
+    ),
     "rates": ("permit lent by another leader", "key held back while another is served"),
     "jobs": (
         "unique job repeated",

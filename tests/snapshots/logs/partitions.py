@@ -160,7 +160,8 @@ class PartitionLog(LogGenerator):
         name = self.subscription()
         options = self.pick([], [self.chance(), self.chance()])
         lease_ms = self.pick(50, 1_000, 30_000, 1 << 40)
-        return leases.lease(name, self.one_of(CONSUMERS), lease_ms, self.leasable_ranges(name), *options)
+        owners = (*CONSUMERS, "1.1.3.i") if self.level >= LEVEL_11 else CONSUMERS
+        return leases.lease(name, self.one_of(owners), lease_ms, self.leasable_ranges(name), *options)
 
     @step(2)
     def claim(self):
@@ -188,6 +189,11 @@ class PartitionLog(LogGenerator):
     def adopt(self):
         self.require(self.level >= LEVEL_11)
         return leases.adopt(*self.leased(), self.one_of(CONNECTIONS))
+
+    @step(2)
+    def mark_alone(self):
+        self.require(self.level >= LEVEL_11)
+        return leases.mark_alone(*self.leased(), self.chance(0.8))
 
     @step(2)
     def settle_late(self):

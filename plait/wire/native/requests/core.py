@@ -260,10 +260,11 @@ class Settle(Request):
 
     tag: Annotated[int, TAG]
     partition: Annotated[int, U31]
-    action: Annotated[str, choice(*_ACTIONS, "renew", "progress")]
+    action: Annotated[str, choice(*_ACTIONS, "renew", "progress", "alone", "not_alone")]
     """One of "ack", "return" (nack), "release" (nack without counting the delivery), "reject" and "extend".
 
     "renew" is an "extend" whose response may also list cancelled messages. "progress" reports on a running job.
+    "alone" says that the client is processing no other message, and "not_alone" takes that back.
     """
     span_ms: Annotated[int, U31]
     """The redelivery delay for "return" and "release", or the lease duration from now for "extend"."""

@@ -28,7 +28,7 @@ class Fault:
     worker: int | None
     """None if a node was killed."""
     may_blame: bool = False
-    """Whether a worker was killed from outside, which counts against a job that it held alone."""
+    """Whether a worker was killed from outside, which counts against a job that it was running alone."""
     is_crash: bool = False
 
 
@@ -120,9 +120,7 @@ def _job_violations(job, calls, errors, record):
     faults, previous = record.faults, None
     for call in calls:
         numbers = _next_numbers(job, previous, call.opened_s, faults)
-        if call.number not in {
-            min(number, len(job.steps)) for number in numbers
-        }:  # the last may be repeated alone
+        if call.number not in numbers or call.number > len(job.steps):
             yield f"must not have had attempt {call.number} at {call.opened_s}"
         if previous is not None and not _is_disturbed(previous, call.opened_s, faults):
             if previous.outcome == "postpone" and call.opened_s < previous.alive_s + POSTPONE_S - 0.01:
@@ -177,17 +175,14 @@ def _next_numbers(job, call, until_s, faults):
         numbers.add(call.number)
     since_s = -math.inf if call is None else call.opened_s
     for fault in faults:
-        if _may_blame(fault, faults) and since_s <= fault.end_s and fault.start_s <= until_s:
+        has_run_alone = fault.may_blame and _crashes_before(fault, faults) >= 2
+        if has_run_alone and since_s <= fault.end_s and fault.start_s <= until_s:
             numbers |= {number + 1 for number in numbers}
     return numbers
 
 
-def _may_blame(fault, faults):
-    """A thread that has lost its lease with a node can crash a worker that holds only another job by then."""
-    return fault.may_blame or (
-        fault.is_crash
-        and any(other.worker is None and other.start_s <= fault.start_s <= other.end_s for other in faults)
-    )
+def _crashes_before(fault, faults):
+    return sum(1 for other in faults if (other.may_blame or other.is_crash) and other.start_s < fault.end_s) - 1
 
 
 def _may_be_dead(job, last, error, faults):

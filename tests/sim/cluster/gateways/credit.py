@@ -48,6 +48,9 @@ class Credit(Workload):
         super().__init__(world)
         self._is_single = self.random.random() < 0.2
         self._has_priorities = self.random.random() < 0.3
+        self.isolates = self.random.random() < 0.4
+        self.own_failures: Counter[tuple[int, int]] = Counter()
+        """By (partition, offset), the nacks and the marks as alone, which are all that may count if `isolates`."""
         self._consumers: list[_Consumer] = []
         self._settings = {
             "partitions": self.random.choice((1, 2, 4)),
@@ -70,6 +73,16 @@ class Credit(Workload):
                 self.reached("undelivered lease requeued")
             if command[0] == Command.CONSUMER_GONE_STEP and command[2][0] == Blame.SEVERAL:
                 self.reached("crash with several messages")
+
+    def check_attempts(self, held: Held) -> None:
+        if not self.isolates or self._settings["max_deliveries"] is None:
+            return
+        failures = self.own_failures[held.partition, held.offset]
+        for _, _, state in self.by_partition[held.partition].queue.window.runs(held.offset, held.offset):
+            if state.suspicion:
+                self.reached("suspect delivered to an isolating consumer")
+            if state.attempts > failures + 1:
+                self.broken(f"{NAME}: {held} has had {failures} nacks and marks, but is in the state {state}")
 
     async def prepare(self, broker: Broker) -> None:
         await broker.admin.create("queue", NAME, self._settings).wait()
@@ -173,7 +186,8 @@ class _Consumer:
         self._priority = priority
 
     async def attach(self) -> None:
-        options = ConsumerOptions(self.prefetch, 0, self.client.name, self._priority, hold=True)
+        isolates = self._workload.isolates
+        options = ConsumerOptions(self.prefetch, 0, self.client.name, self._priority, hold=True, isolates=isolates)
         self.attachment = await self.client.broker.consumers.attach(NAME, "", options, self).wait()
 
     def on_closed(self, error: Exception) -> None:
@@ -184,6 +198,8 @@ class _Consumer:
             offsets = range(leased.run.first_offset, leased.run.last_offset + 1)
             self.held += [Held(partition, leased.lease_id, offset) for offset in offsets]
         held = list(filter(self._is_leased, self.held))
+        for each in held:
+            self._workload.check_attempts(each)
         if len(held) > self.prefetch:
             self._workload.broken(f"{self.client.name} has a prefetch of {self.prefetch}, and holds {held}")
 
@@ -194,6 +210,8 @@ class _Consumer:
 
     def settle(self, held: Held, action: str) -> None:
         self.held.remove(held)
+        if action == "return":
+            self._workload.own_failures[held.partition, held.offset] += 1
         self.attachment.settle_until_applied(held.partition, action, [(held.lease_id, held.offset, held.offset)])
 
     async def step(self) -> None:
@@ -210,6 +228,11 @@ class _Consumer:
         elif choice < 0.07:
             self.prefetch += 1
             self.attachment.set_prefetch(self.prefetch)
+        elif choice < 0.2 and self.held and self._workload.isolates:
+            partition, lease_id, offset = random.choice(self.held)
+            self._workload.own_failures[partition, offset] += 1
+            action = random.choice(("alone", "alone", "not_alone"))
+            await outcome(self.attachment.settle(partition, action, 0, [(lease_id, offset, offset)]))
         for held in random.sample(self.held, random.randint(0, len(self.held))):
             self.settle(held, random.choice(("ack", "ack", "ack", "return")))
         await self.client.think()
