@@ -38,7 +38,6 @@ from node.delivery.record_state import (
     READY,
     UNDELIVERED,
     RecordState,
-    with_deadline,
 )
 from node.structures.deadline_index import OFFSET_BITS, OFFSET_MASK, shifted_queue
 from node.structures.incremental_free import Garbage
@@ -619,10 +618,11 @@ class InflightWindow:
             self.cancelled.pop(former, None)
         return len(runs)
 
-    def set_deadline(self, first: int, last: int, state: RecordState, until_ms: int) -> None:
+    def change_leased(self, first: int, last: int, state: RecordState, changed: RecordState) -> None:
+        """Change the deadline or the mark of records that stay in their lease."""
         self._remove_deadline(first, last, state.until_ms)
-        self.states.assign(first, last, with_deadline(state, until_ms))
-        self._add_deadline(first, until_ms)
+        self.states.assign(first, last, changed)
+        self._add_deadline(first, changed.until_ms)
 
     def shift_times(self, shift: TimeShift) -> None:
         """Move the times in all record states."""

@@ -9,7 +9,6 @@ from node.delivery.record_state import (
     DEAD_LETTER_PENDING,
     DELAYED,
     FREE,
-    HELD,
     LEASED,
     READY,
     UNDELIVERED,
@@ -32,8 +31,7 @@ def cancel(shared: SharedSubscription, offset: int) -> bool:
         window.withdraw(offset, offset, state)
         shared.discard_cancelled(offset, offset, state)
         return True
-    is_acked_in_transaction = state.kind == HELD and state.deliveries > 0
-    if state.kind == LEASED or is_acked_in_transaction:
+    if state.kind == LEASED or state.is_acked_in_transaction:
         shared.mark_cancelling(offset, offset)
         if shared.on_timeout is not None:  # the holder then renews its leases, and learns which is cancelled
             shared.on_timeout(state.consumer)

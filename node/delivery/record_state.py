@@ -55,6 +55,10 @@ class RecordState(NamedTuple):
         """The deliveries that count toward `max_deliveries`."""
         return self.deliveries - self.excused
 
+    @property
+    def is_acked_in_transaction(self) -> bool:
+        return self.kind == HELD and self.deliveries > 0
+
     def with_kind(
         self, kind: int, until_ms: int = NEVER_MS, lease_id: int = -1, consumer: str = "", leased_ms: int = 0
     ) -> RecordState:

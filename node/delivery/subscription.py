@@ -92,6 +92,7 @@ from node.delivery.record_state import (
     Summary,
     moving_state,
     returned,
+    with_deadline,
 )
 from node.structures.incremental_free import Garbage
 from node.structures.packed_ranges import PackedRanges
@@ -470,7 +471,7 @@ class SharedSubscription:
         until_ms = min(log_time_ms + lease_ms, NEVER_MS)
 
         def extend_run(first: int, last: int, state: RecordState) -> None:
-            self.window.set_deadline(first, last, state, until_ms)
+            self.window.change_leased(first, last, state, with_deadline(state, until_ms))
 
         settled = self._settle(items, extend_run)
         if self.cancelling is None:
@@ -480,7 +481,7 @@ class SharedSubscription:
 
     def mark_alone(self, items: Iterable[LeaseItem], is_alone: bool) -> Settled:
         def mark_run(first: int, last: int, state: RecordState) -> None:
-            self.window.states.assign(first, last, state._replace(is_alone=is_alone))
+            self.window.change_leased(first, last, state, state._replace(is_alone=is_alone))
 
         return self._settle(items, mark_run)
 

@@ -244,22 +244,24 @@ class RecordCache:
         counted.add(entry.base_offset)
         return _decode_us(entry)
 
-    async def load(self, first: int, records: int | None = None) -> None:
+    async def load(self, first: int, records: int | None = None, *, inline: bool = False) -> None:
         """Cache the batch that contains offset `first`. Raises StorageDamaged.
 
         A disk read takes about `records` records. With None, it reads COLD_READ_BYTES, for a sequential reader.
+        With `inline`, it needs no thread for what is in the page cache, and then lets no other task run.
         """
-        entry = self._hot(first) or self._from_warm(first) or await self._read(first, records)
+        entry = self._hot(first) or self._from_warm(first) or await self._read(first, records, inline)
         if entry is not None and await self._load_batch(entry, first):
             return
         raise StorageDamaged(f"the record at offset {first} is missing from disk; it was not delivered")
 
-    async def _read(self, first: int, records: int | None) -> Entry | None:
+    async def _read(self, first: int, records: int | None, inline: bool) -> Entry | None:
         size_bytes = COLD_READ_BYTES
         if records is not None:
             # A read returns at least one whole batch, so 1 byte is enough for the first record.
             size_bytes = min(size_bytes, 1 + (records - 1) * self._cold_record_bytes)
-        entries = await self._log.read_from_offset(first, size_bytes)
+        entries = self._log.read_nowait(first, size_bytes) if inline else None
+        entries = entries or await self._log.read_from_offset(first, size_bytes)
         if not entries or not entries[0].base_offset <= first < entries[0].base_offset + entries[0].record_count:
             return None
         read = _DiskRead(entries, [entry.base_offset for entry in entries], self._log.truncation_count)

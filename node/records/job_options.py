@@ -11,7 +11,6 @@ from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import NAME_BYTES_MAX, TIME_MS_MAX, Delivery
 from plait.wire.headers.jobs import AFTER, ORIGIN, TASK, TASK_BYTES_MAX, UNIQUE, Awaited, read_origin
 
-JOB_HEADERS = (TASK, UNIQUE, AFTER)
 HELD_UNTIL_MS = TIME_MS_MAX
 """The delivery time of a job that waits for others."""
 

@@ -72,7 +72,15 @@ def test_every_kind_of_lease_owner_is_known_to_the_last_release():
     """
     constants = [value for name, value in vars(lease_owners).items() if name.isupper()]
     prefixes = {value for value in constants if isinstance(value, str)}
-    assert prefixes - {"pull.kept."} == {"pull.", "node.", "sqs.", "share.", "share.batches.", "counted:"}
+    assert prefixes - {"pull.kept.", ".i"} == {"pull.", "node.", "sqs.", "share.", "share.batches.", "counted:"}
+    for owner, is_new in (("1.1.1", False), ("1.1.1.i", True)):
+        commands = (
+            leases.lease("", owner, 1, [[0, 0]]),
+            leases.claim_idle("", owner, 1, [], 0, 1, True),
+            leases.make_durable("", owner, 1, [[0, 0]], 1, 1),
+            usage.attach(owner, False),
+        )
+        assert [command_level(each) == LEVEL_11 for each in commands] == [is_new] * 4
     # No command takes a kept owner. Replicas treat it as "pull.", and only this loss creates one.
     assert command_level(lease_expiry.consumer_gone_step("1.1.1", [int(Blame.MOVING)], 1)) == LEVEL_11
 

@@ -47,7 +47,6 @@ SMALL_SIZES = {
     "node.state.dedup.EXPIRE_IDS_MAX": 1,
     "node.state.forward_dedup.FORWARD_WINDOW": 8,
     "node.state.forward_dedup.SENDERS_MAX": 3,
-    "node.state.jobs.ledger.COUNT_MAX": 3,
     "node.state.jobs.ledger.GENERATION_BYTES_MIN": 300,
     "node.state.jobs.ledger.GENERATION_ROWS_MAX": 4,
     "node.state.jobs.tracker.STALE_REPORTS_MAX": -20,

@@ -175,7 +175,7 @@ class JobReader:
                 (record,) = iterate_run(run)
                 return record
             try:
-                await self._cache.load(offset, records=None if read_ahead else 1)
+                await self._cache.load(offset, records=None if read_ahead else 1, inline=not read_ahead)
             except StorageDamaged:
                 if self._is_stored(offset):
                     raise

@@ -9,7 +9,6 @@ from operator import attrgetter
 from node.delivery.record_state import (
     DEAD_LETTER_PENDING,
     DELAYED,
-    HELD,
     LEASED,
     NEVER_MS,
     UNDELIVERED,
@@ -74,8 +73,7 @@ def is_forgotten_dead_letter(state: PartitionState, offset: int, record: RecordS
 
 
 def unfinished_status(record: RecordState) -> JobStatus:
-    is_acked_in_transaction = record.kind == HELD and record.deliveries > 0
-    if record.kind == LEASED or is_acked_in_transaction:
+    if record.kind == LEASED or record.is_acked_in_transaction:
         return "running"
     if record.attempts:
         return "retrying"

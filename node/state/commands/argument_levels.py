@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from cluster.model.features import LEVEL_11
-from cluster.model.level_rules import PLAIN, OneOf, Rule, plain, tuple_row
+from cluster.model.level_rules import PLAIN, OneOf, Rule, When, plain, tuple_row
+from node.delivery.lease_owners import is_isolating_owner
 from node.delivery.record_state import RULE_LEVELS, Blame, DeliveryRules, Loss
 from node.state.redrive import RedriveSpec
 
+OWNER: dict[str, Rule] = {"consumer": When("that isolates", is_isolating_owner, LEVEL_11)}
+"""For the commands that store a consumer's id."""
 RULES = tuple_row(DeliveryRules, **RULE_LEVELS)
 REDRIVE_SPEC = tuple_row(RedriveSpec, offset=LEVEL_11)
 _BLAME = OneOf(plain(Blame) | {Blame.SEVERAL: LEVEL_11, Blame.MOVING: LEVEL_11})

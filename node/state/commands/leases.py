@@ -18,6 +18,7 @@ from node.delivery.discard_counts import UNDECODABLE
 from node.delivery.lease_owners import is_sqs_owner
 from node.delivery.record_state import FREE, LEASED
 from node.delivery.subscription import LeaseItem, Renewed, Settled
+from node.state.commands.argument_levels import OWNER
 from node.state.commands.declaration import ENTRY_RANGES_MAX, Costs, command
 from node.state.commands.interface import Ranges, State
 from node.structures.ranges import subtract
@@ -27,7 +28,7 @@ def _lease_cost(costs: Costs, subscription: str, consumer: str, lease_ms: int, r
     return sum([costs(subscription, first, last) for first, last in ranges])
 
 
-@command(1, cost=_lease_cost)
+@command(1, arguments=OWNER, cost=_lease_cost)
 def lease(
     state: State,
     lease_id: int,
@@ -56,7 +57,7 @@ def lease(
     return lease_id, runs
 
 
-@command(21, cost=ENTRY_RANGES_MAX)
+@command(21, arguments=OWNER, cost=ENTRY_RANGES_MAX)
 def claim_idle(
     state: State,
     lease_id: int,
@@ -79,7 +80,7 @@ def claim_idle(
     )
 
 
-@command(60, cost=_lease_cost)
+@command(60, arguments=OWNER, cost=_lease_cost)
 def make_durable(
     state: State,
     _: int,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from node.state.commands.argument_levels import OWNER
 from node.state.commands.declaration import command
 from node.state.commands.interface import State
 
 
-@command(31)
+@command(31, arguments=OWNER)
 def attach(state: State, _: int, log_time_ms: int, consumer: str, exclusive: bool) -> int:
     """Register a consumer of the queue."""
     return state.usage.attach(log_time_ms, consumer, exclusive)

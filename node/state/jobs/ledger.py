@@ -7,10 +7,11 @@ place. A job has at most one ending.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from copy import copy
 from heapq import merge
 from typing import Any, NamedTuple
 
-from node.state.jobs.rows import ATTEMPTS_MAX, COUNT_MAX, NO_POINTER, Kind, Row, Rows
+from node.state.jobs.rows import NO_POINTER, Kind, Row, Rows
 from node.structures.ranges import Range, normalize
 from replication.machine.interface import Steps
 
@@ -56,11 +57,16 @@ class Generation:
         """Return the offsets that it keeps in the log."""
         return normalize([*self.endings.ranges(), *self.outcomes.ranges()])
 
-    def snapshot(self) -> list[Any]:
-        return [self.began_ms, self.latest_ms, self.size_bytes, *self._packed()]
+    def copy(self) -> Generation:
+        copied = copy(self)
+        copied.endings = self.endings.copy()
+        copied.notes = self.notes.copy()
+        copied.outcomes = self.outcomes.copy()
+        return copied
 
-    def _packed(self) -> list[list[bytes]]:
-        return [rows.packed() for rows in (self.endings, self.notes, self.outcomes)]
+    def snapshot(self) -> list[Any]:
+        tables = (rows.snapshot() for rows in (self.endings, self.notes, self.outcomes))
+        return [self.began_ms, self.latest_ms, self.size_bytes, *tables]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Generation:
@@ -68,9 +74,9 @@ class Generation:
         generation = cls(began_ms)
         generation.latest_ms = latest_ms
         generation.size_bytes = size_bytes
-        generation.endings = Rows(endings)
-        generation.notes = Rows(notes)
-        generation.outcomes = Rows(outcomes)
+        generation.endings = Rows.restored(endings)
+        generation.notes = Rows.restored(notes)
+        generation.outcomes = Rows.restored(outcomes)
         return generation
 
 
@@ -84,15 +90,12 @@ class Ledger:
     def add_ending(self, first: int, last: int, fact: Fact, size_bytes: int) -> None:
         generation = self._newest(fact.at_ms, size_bytes)
         elapsed_ms = max(0, fact.at_ms - generation.began_ms)
-        for start in range(first, last + 1, COUNT_MAX):
-            count = min(COUNT_MAX, last - start + 1)
-            attempts = min(fact.attempts, ATTEMPTS_MAX)
-            generation.endings.add(Row(start, count, fact.kind, fact.pointer, attempts, elapsed_ms))
+        generation.endings.add(Row(first, last - first + 1, fact.kind, fact.pointer, fact.attempts, elapsed_ms))
 
     def add_note(self, offset: int, fact: Fact) -> None:
         generation = self._newest(fact.at_ms, size_bytes=0)
         elapsed_ms = max(0, fact.at_ms - generation.began_ms)
-        generation.notes.add(Row(offset, 1, fact.kind, fact.pointer, min(fact.attempts, ATTEMPTS_MAX), elapsed_ms))
+        generation.notes.add(Row(offset, 1, fact.kind, fact.pointer, fact.attempts, elapsed_ms))
 
     def add_outcomes(self, first: int, count: int, size_bytes: int, log_time_ms: int) -> None:
         self._newest(log_time_ms, size_bytes).outcomes.add(Row(first, count, Kind.DONE, NO_POINTER, 0, 0))
@@ -100,31 +103,29 @@ class Ledger:
     def remove_endings(self, first: int, last: int) -> None:
         for at, generation in enumerate(self.generations):
             if generation.endings.overlaps(first, last):
-                changed = Generation.restored(generation.snapshot())  # a snapshot in progress has the original
+                changed = generation.copy()  # a snapshot in progress has the original
                 changed.endings.remove(first, last)
                 self.generations[at] = changed
 
     def ending(self, offset: int) -> Fact | None:
-        for generation in reversed(self.generations):
-            if generation.endings.covering(offset):
-                return generation.facts(generation.endings, offset)[0]
+        for generation in self.generations:
+            rows = generation.endings
+            if rows.start <= offset < rows.end and (facts := generation.facts(rows, offset)):
+                return facts[0]
         return None
 
     def notes(self, offset: int) -> list[Fact]:
         """Return a job's failed attempts and copies."""
-        found = []
-        for generation in self.generations:
-            if len(generation.notes):
-                found += generation.facts(generation.notes, offset)
-        return found
+        near = [each for each in self.generations if each.notes.start <= offset < each.notes.end]
+        return [fact for generation in near for fact in generation.facts(generation.notes, offset)]
 
     def ended(self, offset: int, kinds: Collection[int]) -> Iterator[Range]:
         """Yield the sorted offsets, from `offset` on, of the jobs that ended in some ways. Add none meanwhile."""
         return merge(*(generation.endings.ranges(offset, kinds) for generation in self.generations))
 
     def _begin_generation(self, log_time_ms: int) -> None:
-        if self.generations:  # an array that has grown has spare room, and its copy has none
-            self.generations[-1] = Generation.restored(self.generations[-1].snapshot())
+        if self.generations:
+            self.generations[-1] = self.generations[-1].copy()  # frees its spare room
         self.generations.append(Generation(log_time_ms))
 
     def pop_oldest(self) -> Generation:
@@ -136,7 +137,7 @@ class Ledger:
         for at, generation in enumerate(self.generations):
             latest_ms = shift(generation.latest_ms)
             if latest_ms != generation.latest_ms:
-                shifted = Generation.restored(generation.snapshot())  # a snapshot in progress has the original
+                shifted = generation.copy()  # a snapshot in progress has the original
                 shifted.began_ms += latest_ms - generation.latest_ms
                 shifted.latest_ms = latest_ms
                 self.generations[at] = shifted

@@ -69,6 +69,7 @@ class Login:
         self.user = user
         self._file = password if isinstance(password, PasswordFile) else None
         self.password = password.password if isinstance(password, PasswordFile) else password
+        self._last_in_file = self.password
         self._imported = False
         self._cached: tuple[tuple[bytes, bytes, int], Keys] | None = None
 
@@ -102,11 +103,11 @@ class Login:
 
     async def _follow(self, file: PasswordFile) -> None:
         """Take the file's password if it has changed. A file that is being replaced may be missing or empty."""
-        before = file.password
         with suppress(BadRequest):
             await anyio.to_thread.run_sync(file.read, abandon_on_cancel=True)
-        if file.password != before:
+        if file.password != self._last_in_file:  # another client with the same `file` may have read it first
             self.password = file.password
+            self._last_in_file = file.password
 
     async def keys(self, password_bytes: bytes, salt: bytes, iterations: int) -> Keys:
         inputs = password_bytes, salt, iterations

@@ -44,6 +44,7 @@ from plait.wire.batch.header import transactional
 from plait.wire.batch.priority import PreparedHeaders, PriorityBatchBuilder
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, RecordTooLarge
 from plait.wire.headers.delivery import DEDUP
+from plait.wire.headers.jobs import TASK
 from plait.wire.native.requests.core import NewProducer, Publish
 from plait.wire.native.responses import Ok, ProducerCreated, Published, read_result
 from plait.wire.partitioning import partition_for_key, partitioning_key
@@ -60,6 +61,8 @@ HEADER_RECORDS_MAX = 2_000
 """A queue batch with this many records accepts no more records with headers, because each may carry delivery
 options that are expensive for the broker. A topic's batch accepts no more with a deduplication id.
 """
+JOB_RECORDS_MAX = 250
+"""A batch with this many records accepts no further job, because looking a job up reads its whole batch."""
 RECORD_OVERHEAD_BYTES = 12
 """Estimated framing per record (lengths and deltas). The exact size is checked on encoding."""
 IDENTITY_RETRY_S = 0.1
@@ -292,6 +295,8 @@ class Accumulator:
             is_full = batch.size_bytes + size_bytes > self.options.batch_bytes
             if not is_full and headers and batch.count >= HEADER_RECORDS_MAX:
                 is_full = self.options.group_by_priority or DEDUP in dict(headers)
+            elif not is_full and headers and batch.count == JOB_RECORDS_MAX:
+                is_full = TASK in dict(headers)
             if is_full:
                 self._close(buffer, batch)
                 self._pump(buffer)

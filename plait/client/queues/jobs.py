@@ -19,7 +19,7 @@ from plait.wire.errors import FEATURE_LEVEL, BadRequest, NotFound, TimedOut, Una
 from plait.wire.headers.jobs import JobId
 from plait.wire.jobs import UNFINISHED, FailedAttempt, JobPage, JobReport, JobStatus
 from plait.wire.native.features import FEATURE_JOBS
-from plait.wire.native.fields import I31_MAX, I63_MAX
+from plait.wire.native.fields import I31_MAX
 from plait.wire.native.requests.jobs import JOBS_MAX, ChangeJob, GetJob, ListJobs
 from plait.wire.native.responses import Ok
 
@@ -111,7 +111,7 @@ def parse_id(text: str, queue: str | None = None) -> JobId:
     if not isinstance(text, str):
         raise TypeError(f"A job's id is a string, got {type(text).__name__}.")
     job = JobId.parse(text)
-    if job is None or job.partition > I31_MAX or job.offset > I63_MAX or queue not in (None, job.queue):
+    if job is None or queue not in (None, job.queue):
         where = "" if queue is None else f" in the queue {queue!r}"
         raise NotFound(f"There is no job {text!r:.300}{where}.")
     return job

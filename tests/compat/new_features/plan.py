@@ -102,6 +102,10 @@ NO_CLIENT: dict[str, list[str]] = {
         "partition due_step budget_or_loss blame =7",
         "partition node_restarted_step budget_or_loss blame =7",
     ],
+    "Below its level, a node gives a worker's consumer a plain id.": [
+        f"partition {command} consumer ?that isolates"
+        for command in ("attach", "claim_idle", "lease", "make_durable")
+    ],
     "Only a worker sends it, after two crashes, and ignores a refusal. See test_crash_blame.py.": [
         "partition mark_alone"
     ],

@@ -1,12 +1,13 @@
 """Password files as people save them, and as they replace them while a client runs."""
 
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
 import plait.blocking
 from plait.client.network import connection
-from plait.config.password_file import read_password_file
+from plait.config.password_file import PasswordFile, read_password_file
 from plait.wire.errors import AuthenticationFailed
 from tests.compat.processes import wait_until
 from tests.integration.secured import running
@@ -65,6 +66,19 @@ def test_a_client_waits_for_its_file_after_its_password_has_ended(address, admin
         listed = pool.submit(client.list)
         file.write_text("second\n")
         assert listed.result() == []
+
+
+def test_clients_that_share_a_file_all_follow_it(address, admin, file):
+    """A worker and the connection of its tasks share one."""
+    admin.create_user("pair", "first")
+    file.write_text("first\n")
+    connect = partial(plait.blocking.connect, address, user="pair", password=PasswordFile(str(file)))
+    with connect() as worker, connect() as tasks:
+        file.write_text("second\n")
+        admin.change_password("second", user="pair")
+        for client in (worker, tasks):
+            wait_until(lambda client=client: client._inner._connection.incarnation > 1, "a new login")
+            assert client.list() == []
 
 
 def test_a_client_gives_up_if_its_file_is_not_replaced(address, admin, file, monkeypatch):

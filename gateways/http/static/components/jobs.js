@@ -100,7 +100,7 @@ export function JobList({ path, denied }) {
   const { task = "", status = "" } = currentRoute().query;
   const { column, outlet } = useActions();
   const urlOf = (after) => apiUrl([...path, "jobs"], { task, status, after, limit: PAGE_JOBS });
-  // `cursors` has the start of each page after the first, up to the one that is shown. Other filters start anew.
+  // `cursors` has the start of each page after the first, up to the one that is shown. Changing a filter resets it.
   const [paging, setPaging] = useState({});
   const cursors = paging.firstUrl === urlOf() ? paging.cursors : [];
   const url = urlOf(cursors.at(-1));
