@@ -33,6 +33,7 @@ Levels 5 to 10 are those of the releases (docs/operations/upgrades.md). A level 
     - Crashes: the isolating lease owner, and the partition command 391.
     - Jobs: the attribute `job`, the entry flag HAS_OUTCOMES, the partition commands 400 to 405, a redrive of one
       offset, and a queue's `keep_jobs_ms` and `keep_jobs_bytes`.
+    - Subscriptions: the setting `ordered`, and the keys in a filter's command.
     - Rate limits: fractions, limits per key and of subscriptions, and one for all partitions (BorrowPermitsRpc).
 """
 FLOOR = 10

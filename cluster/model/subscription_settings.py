@@ -29,7 +29,16 @@ Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
 _CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
-CHANGEABLE = ("max_deliveries", "dead_letter", "isolation", "max_leased", "paused", "fair_by", *RATE_LIMITS)
+CHANGEABLE = (
+    "max_deliveries",
+    "dead_letter",
+    "isolation",
+    "max_leased",
+    "paused",
+    "fair_by",
+    "ordered",
+    *RATE_LIMITS,
+)
 READ_UNCOMMITTED = "read_uncommitted"
 READ_COMMITTED = "read_committed"
 ISOLATION_LEVELS = (READ_UNCOMMITTED, READ_COMMITTED)
@@ -45,6 +54,10 @@ def _boolean(name: str, value: Any) -> Any:
     if type(value) is not bool:
         raise SettingInvalid(f"setting {name} must be true or false, not {value!r:.100}")
     return value
+
+
+def _optional_boolean(name: str, value: Any) -> Any:
+    return None if value is None else _boolean(name, value)
 
 
 def _isolation(name: str, value: Any) -> Any:
@@ -96,6 +109,8 @@ class SubscriptionSettings:
     """Delivery rate limit for all partitions and consumers together. It can be below 1."""
     max_deliver_records_per_key_per_s: float | None = _setting(None, check_rate, LEVEL_11)
     """Delivery rate limit for each message key, or for each tenant if `fair_by` is set."""
+    ordered: bool | None = _setting(None, _optional_boolean, LEVEL_11)
+    """Whether the records of one key are delivered one at a time. None is like False, but a worker changes it."""
 
 
 _CHECKS: dict[str, Check] = {setting.name: setting.metadata["check"] for setting in fields(SubscriptionSettings)}

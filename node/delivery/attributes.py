@@ -113,7 +113,7 @@ class AttributeIndex:
         last = attrs.last
         if attrs.priority or attrs.group:
             ordering = Ordering(attrs.priority, attrs.group) if attrs.group else UNGROUPED[attrs.priority]
-            self._add(first, last, ordering)
+            self.add_ordering(first, last, ordering)
         if attrs.expires_at_ms:
             self.expiry.add(first, last, attrs.expires_at_ms)
         if attrs.size_bytes:
@@ -221,7 +221,7 @@ class AttributeIndex:
             for low, high, ordering in self._orderings.within(first, last):
                 budget -= (high - low + 1) if ordering.group else 1
                 if budget >= 0:
-                    subset._add(low, high, ordering)
+                    subset.add_ordering(low, high, ordering)
             for low, high, when_ms in self.schedule.within(first, last):
                 subset.schedule.add(low, high, when_ms)
                 budget -= 1
@@ -254,7 +254,7 @@ class AttributeIndex:
         tables = (self._orderings, self.schedule, self.expiry, self.sizes.runs)
         return sum(table.changes(first, last) for table in tables)
 
-    def _add(self, first: int, last: int, ordering: Ordering) -> None:
+    def add_ordering(self, first: int, last: int, ordering: Ordering) -> None:
         self._orderings.assign(first, last, ordering)
         self.records += last - first + 1
         if ordering.group:

@@ -7,6 +7,7 @@ This index is derived from the attributes and states of unsettled records.
 
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -40,6 +41,13 @@ class MessageGroups:
         if waiting is None:
             waiting = self._waiting[group] = [first]
             first += 1
+        elif first <= waiting[-1]:  # a redrive has brought older records back
+            for offset in range(first, last + 1):
+                if offset in self._done:
+                    del self._done[offset]
+                else:
+                    insort(waiting, offset)
+            return
         if isinstance(waiting, list) and len(waiting) + last - first >= LIST_RECORDS_MAX:
             waiting = self._waiting[group] = deque(waiting)
         waiting.extend(range(first, last + 1))

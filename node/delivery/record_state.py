@@ -171,6 +171,8 @@ class DeliveryRules(NamedTuple):
     """
     key_interval_ns: Annotated[int, Since(11)] = 0
     """The same for the limit per key."""
+    ordered: Annotated[bool, Since(11)] = False
+    """Whether each key of a topic's subscription is a message group (node/delivery/key_order.py)."""
 
     def retry_delay_ms(self, state: RecordState, *, has_failed: bool) -> int:
         """Return how long a requeued record waits. The delay grows with each delivery that is not excused."""

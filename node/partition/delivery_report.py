@@ -16,6 +16,7 @@ from cluster.admission.limits import Backlog
 from node.delivery.inflight_window import WINDOW_LIMIT, InflightWindow
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, HELD, READY, UNDELIVERED
 from node.partition.actor import Partition
+from node.partition.consuming.filter_scan import KEY_LIMIT, is_at_key_limit
 from node.partition.consuming.tenant_scan import TENANT_LIMIT
 from node.partition.counts import count_subscription, count_unread, first_unread
 from node.state.machine import PartitionState
@@ -97,6 +98,11 @@ def report_delivery(partition: Partition, name: str, now_ms: int) -> DeliveryRep
     if is_full and window.end < min(state.last_stable_offset, window.filtered_until):
         cause = f"new messages wait while {window.outstanding:,} are unacknowledged or wait for a retry"
         stuck.append(limit_code(WINDOW_LIMIT, cause))
+    has_unread_keys = shared.rules.ordered and window.filtered_until < state.last_stable_offset
+    needs_keys = has_unread_keys and not window.ready.count
+    if needs_keys and is_at_key_limit(window, has_spare_memory=dispatcher.allows_large_windows()):
+        cause = f"new keys wait while {window.attributes.records:,} messages wait behind others of their key"
+        stuck.append(limit_code(KEY_LIMIT, cause))
     reason = _tenant_limit(partition, name) if shared.fair is not None else ""
     if reason:
         stuck.append(limit_code(TENANT_LIMIT, f"newer messages cannot overtake the backlog, because {reason}"))

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from fastcrc import crc32
 
 from node.records.decompress import DECODED_BYTES_MAX, decode_in_thread, decode_inline
 from node.structures.ranges import Range, extend
-from plait.wire.batch import BatchHeader, as_bytes, checked_records, positions, read_header
+from plait.wire.batch import BatchHeader, Record, as_bytes, checked_records, positions, read_header
 from plait.wire.batch.header import COVERED, HEADER_BYTES, LENGTH_END, START
 from plait.wire.batch.records import Section, sections
 from plait.wire.batch.sparse import retain_records
@@ -37,6 +37,13 @@ RecordPosition = tuple[int, int]
 """(index within the batch, offset) of a record."""
 COMPRESSION = 0x07
 """The mask of the compression codec in a batch's attributes."""
+
+
+class RecordTest(Protocol):
+    """What a scan asks of a `Matcher`."""
+
+    def may_match(self, body: bytes) -> bool: ...
+    def matches(self, record: Record) -> bool: ...
 
 
 @lru_cache(maxsize=MATCHER_CACHE_SIZE)
@@ -74,7 +81,7 @@ class Scan:
 
 
 async def find_matches(
-    batch: Buffer, header: BatchHeader, matcher: Matcher, scan: Scan
+    batch: Buffer, header: BatchHeader, matcher: RecordTest, scan: Scan
 ) -> tuple[list[RecordPosition], bytes | None]:
     """Return the positions of a batch's matching records, and its decompressed body if it has one section."""
     found: list[RecordPosition] = []
@@ -103,20 +110,20 @@ async def find_matches(
 
 
 def _open(
-    batch: Buffer, header: BatchHeader, matcher: Matcher, max_bytes: int
+    batch: Buffer, header: BatchHeader, matcher: RecordTest, max_bytes: int
 ) -> tuple[Iterator[Section], tuple[bytes, BatchHeader, bool]]:
     parts = sections(batch, header, max_bytes)
     return parts, _decode(parts, matcher)
 
 
-def _decode(parts: Iterator[Section], matcher: Matcher) -> tuple[bytes, BatchHeader, bool]:
+def _decode(parts: Iterator[Section], matcher: RecordTest) -> tuple[bytes, BatchHeader, bool]:
     """Return the next section, and whether any of its records may match. Raises BatchInvalid."""
     body, section = next(parts)
     data = as_bytes(body)
     return data, section, matcher.may_match(data)
 
 
-async def unmatched_ranges(batch: Buffer, matcher: Matcher, scan: Scan) -> list[Range]:
+async def unmatched_ranges(batch: Buffer, matcher: RecordTest, scan: Scan) -> list[Range]:
     """Return the sorted offset ranges of a batch's records that do not match the filter."""
     header = read_header(batch)
     matches, _ = await find_matches(batch, header, matcher, scan)

@@ -17,8 +17,8 @@ GIVEN = PREFIX + "given"
 """The names of the settings that other programs have given, separated by spaces. Each is applied only once."""
 DEAD_LETTER_PREFIX = PREFIX + "dead_letter."
 """On a topic, before a subscription's name: the dead-letter queue that the code of its worker names."""
-RATE_LIMITS_PREFIX = PREFIX + "rate_limits."
-"""On a topic, before a subscription's name: the rate limits in the code of its worker, as JSON."""
+SUBSCRIPTION_PREFIX = PREFIX + "subscription."
+"""On a topic, before a subscription's name: its other settings in the code of its worker, as JSON."""
 
 DEFAULTS: Mapping[str, Any] = {
     "partitions": 1,

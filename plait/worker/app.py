@@ -185,8 +185,9 @@ class Worker:
     ) -> Callable[[F], F]:
         """Register the decorated function as the handler of a topic's shared subscription `name`.
 
-        The topic and the subscription are created if needed. `dead_letter` defaults to "TOPIC.NAME.dead". See
-        `queue` for the handler and its limits, and `Topic.subscribe` for `from_` and `filter`.
+        The topic and the subscription are created if needed. `dead_letter` defaults to "TOPIC.NAME.dead". The
+        records of one key are handled one at a time and in order, unless `ordered` is False. See `queue` for the
+        handler and its limits, and `Topic.subscribe` for `from_` and `filter`.
         """
         _check_names(topic, name)
         policy = policy_of(options, SubscriptionOptions)

@@ -38,14 +38,18 @@ class HandlerOptions(JobOptions, total=False):
     decode_grace_s: Duration
 
 
-class SubscriptionOptions(HandlerOptions, total=False):
+class RateOptions(HandlerOptions, total=False):
     """Adds the settings that a shared subscription has in common with a queue."""
 
     max_deliver_records_per_s: float | None
     max_deliver_records_per_key_per_s: float | None
 
 
-class QueueOptions(SubscriptionOptions, total=False):
+class SubscriptionOptions(RateOptions, total=False):
+    ordered: bool
+
+
+class QueueOptions(RateOptions, total=False):
     """Adds the settings of a queue."""
 
     partitions: int
@@ -131,6 +135,8 @@ def policy_of(options: Mapping[str, Any], known: Any) -> Policy:
             raise SettingInvalid("timeout_s must be above 0 seconds. For no time limit, pass None.")
     for name in RATE_LIMITS:
         _check_rate(name, options.get(name))
+    if type(options.get("ordered", True)) is not bool:
+        raise SettingInvalid(f"ordered must be True or False, got {options['ordered']!r}.")
     if options.get("pool") not in (None, "threads", "processes"):
         raise SettingInvalid(f'pool must be "threads" or "processes", got {options["pool"]!r}.')
     return Policy(**values, pool=options.get("pool"))
@@ -164,6 +170,8 @@ def _advice(name: str, known: list[str]) -> str:
     meant = [option for option, others in _NAMES_ELSEWHERE.items() if name in others and option in known]
     if name in QueueOptions.__optional_keys__:
         return "This decorator does not take it, although @app.queue does."
+    if name == "ordered":
+        return "Only @app.subscription takes it. To order a queue's messages, publish them with a `group`."
     meant = meant or get_close_matches(name, known, n=1)
     if meant == ["max_attempts"]:
         return "Did you mean max_attempts? It counts the first attempt too."

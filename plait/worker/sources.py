@@ -36,7 +36,7 @@ from plait.wire.filters import Filter, filter_from
 from plait.wire.worker_settings import DEAD_LETTER_PREFIX, declaration, declared_by_worker
 from plait.worker.deploy import changes_in_code, has_dead_letter_target, plan_repair, plan_start
 from plait.worker.job_records import worker_name
-from plait.worker.subscription_limits import SubscriptionLimits
+from plait.worker.subscription_settings import SubscriptionCode
 
 TARGET_MISSING = "dead_letter_missing"
 """A flag in a source's description. A worker that logs in relies on it, because looking up the dead-letter queue
@@ -154,7 +154,7 @@ class SubscriptionSource:
     dead_letter: str
     from_: Position
     filter: Filter | None
-    rate_limits: Mapping[str, Any] = field(default_factory=dict)
+    settings: Mapping[str, Any] = field(default_factory=dict)
     _starts: _Starts = field(default_factory=_Starts, init=False, repr=False, compare=False)
 
     def __str__(self) -> str:
@@ -170,12 +170,20 @@ class SubscriptionSource:
         if is_start:
             self._report_filter(settings.get("filter"))
         settings = await self._set_dead_letter(client, topic, found, settings, is_start)
-        limits = SubscriptionLimits(self.name, self.rate_limits)
+        command = f"plait subscription set {self.topic} {self.name}"
         try:
-            settings = await limits.apply(client, topic, found, settings, is_start=is_start)
+            code = SubscriptionCode(self.name, self.settings)
+            settings = await code.apply(client, topic, found, settings, is_start=is_start)
         except PlaitError as error:
             raise_unless_refusal(error)
-            _log_refusal(self, "the rate limits", error, f"plait subscription set {self.topic} {self.name}")
+            _log_refusal(self, " or ".join(self.settings) or "a setting", error, command)
+        if settings.get("ordered") is None and "ordered" not in self.settings:  # not even an operator has chosen
+            try:
+                settings = (await topic.change_subscription(self.name, ordered=True))["settings"]
+            except PlaitError as error:
+                raise_unless_refusal(error)
+                if is_start:
+                    _log_refusal(self, "ordered", error, command)
         if await self._may_lack_target(client, topic, found):
             await _create_if_missing(client, settings["dead_letter"])
         self._starts.add(client, found)
@@ -188,10 +196,10 @@ class SubscriptionSource:
 
     async def _subscribe(self, topic: Topic) -> Mapping[str, Any]:
         """Return the subscription's settings."""
-        options: dict[str, Any] = {"from_": self.from_, "filter": self.filter, **self.rate_limits}
+        options: dict[str, Any] = {"from_": self.from_, "filter": self.filter, **self.settings}
         try:
             description = await topic.create_subscription(self.name, **options)
-        except AlreadyExists:  # with another filter or rate limit
+        except AlreadyExists:  # with another filter or other settings
             description = await topic.create_subscription(self.name, from_=self.from_)
         return dict(description["settings"])
 

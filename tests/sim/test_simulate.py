@@ -41,6 +41,7 @@ would_vote = elections._would_vote
         pytest.param("fairness", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("rates", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("credit", [0, 1, 2], marks=pytest.mark.verify),
+        pytest.param("order", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("jobs", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("groups", [0, 1, 2], marks=pytest.mark.verify),
         pytest.param("gateways", [0, 1, 2, 3, 28, 46], marks=pytest.mark.verify),

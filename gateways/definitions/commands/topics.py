@@ -74,6 +74,8 @@ def put_subscription(state: State, place: Place, body: Any) -> Iterator[Command]
         yield Subscribe(topic_key, key, given)
     else:
         wanted = {name: getattr(new, name) for name in CHANGEABLE if name != "paused"}
+        if "ordered" not in given:  # a worker may have set it
+            del wanted["ordered"]
         changed = {name: value for name, value in wanted.items() if value != getattr(old.settings, name)}
         yield ChangeSubscription(topic_key, key, changed)
 

@@ -36,6 +36,7 @@ from node.records.tiered_log import RecordLog
 from node.state.commands import dead_letters, leases, queues, subscriptions
 from node.state.dead_letter_outbox import DeadLetterSource
 from node.state.machine import PartitionState
+from node.state.subscriptions import NO_FILTER
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import read_header
 from plait.wire.errors import NotFound, NotLeader
@@ -289,11 +290,12 @@ class SubscriptionSync:
         target = subscription.settings.dead_letter
         topic = self._topic
         context = self._context
-        if subscription.settings.filter is not None and subscription_id not in self._scanners:
+        record_filter = subscription.settings.filter
+        if subscribed.filtered_until != NO_FILTER and subscription_id not in self._scanners:
             self._scanners[subscription_id] = FilterScanner(
                 f"{self._name}/{subscription.name}",
                 subscribed,
-                matcher_of(subscription.settings.filter),
+                None if record_filter is None else matcher_of(record_filter),
                 self._log,
                 context.tasks,
                 context.clock,
@@ -365,6 +367,7 @@ def _rules_of(subscription: Subscription) -> list[Any]:
         fair_by=settings.fair_by or (BY_KEY if settings.max_deliver_records_per_key_per_s else ""),
         interval_ns=rate_interval_ns(settings.max_deliver_records_per_s),
         key_interval_ns=rate_interval_ns(settings.max_deliver_records_per_key_per_s),
+        ordered=bool(settings.ordered),
     )
     return rules.encoded()
 

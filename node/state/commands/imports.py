@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from cluster.model.level_rules import PLAIN, Record
 from cluster.model.time_shift import TimeShift
-from node.delivery import one_record
+from node.delivery import key_order, one_record
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED, DeliveryRules, returned
 from node.delivery.redrive_locks import unlock_from_redrive
 from node.delivery.subscription import SharedSubscription
@@ -143,6 +143,8 @@ def finish(state: Importable, _: int, log_time_ms: int) -> None:
         # Fairness by SQS group comes from the messages and not from a setting, so it must be carried over.
         if name == QUEUE_SUBSCRIPTION and shared.rules.fair_by == BY_SQS_GROUP:
             rules = rules._replace(fair_by=rules.fair_by or BY_SQS_GROUP)
+        if rules.ordered and not shared.rules.ordered:
+            key_order.read_keys_again(shared.window, shared.window.floor)
         shared.set_rules(rules)
     state.adopt(incoming)
 
@@ -175,7 +177,9 @@ def _match_subscriptions(incoming: Importable, state: Importable) -> None:
         subscription = exported.get(name)
         has_filter = local.filtered_until != NO_FILTER
         had_filter = subscription is not None and subscription.filtered_until != NO_FILTER
-        if subscription is None or has_filter != had_filter:
+        # An ordered subscription scans as one with a filter does.
+        is_ordered = local.shared.rules.ordered or (subscription is not None and subscription.shared.rules.ordered)
+        if subscription is None or (has_filter != had_filter and not is_ordered):
             start = incoming.start_offset
             filtered_until = start if has_filter else NO_FILTER
             subscription = TopicSubscription(local.subscription_id, SharedSubscription(start), filtered_until)
@@ -199,9 +203,9 @@ def _decode(restore: Callable[[bytes], Steps[Importable]], snapshot: bytes, batc
     state.stream_marks.requests.clear()
     state.stream_groups.forget_requests()
     for shared in state.shared.values():
-        # Drop the delivery limit and all other rules except fairness, so that no requeue below dead-letters a
-        # record.
-        shared.rules = DeliveryRules(fair_by=shared.rules.fair_by)
+        # Drop the delivery limit and all other rules except those of order, so that no requeue below
+        # dead-letters a record.
+        shared.rules = DeliveryRules(fair_by=shared.rules.fair_by, ordered=shared.rules.ordered)
     yield from _end_transactions(state)
     state.outbox = yield from _unsent(state.outbox)
     for subscription in state.topic_subscriptions.values():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.delivery import redrive_locks
+from node.delivery import key_order, redrive_locks
 from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.state.commands.argument_levels import REDRIVE_SPEC
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
@@ -105,6 +105,8 @@ def redeliver(
             refusals.append([index, ORIGINAL_REMOVED])
         else:
             redrive_locks.reopen(found.shared, offset)
+            if found.shared.rules.ordered:
+                key_order.read_keys_again(window, offset)
     found.redriven[group] = step, refusals
     return refusals
 

@@ -4,16 +4,19 @@ A subscription that is recreated under the same name gets a higher id. Commands 
 never changes or deletes the newer subscription.
 
 A shared subscription consumes a topic like a queue. Its `shared` has the delivery state of its records, and its
-`outbox` has the dead letters that have yet to reach its dead-letter queue. If it has a filter, the leader checks
-the records in order, and `filtered_until` is the first offset that is still unchecked.
+`outbox` has the dead letters that have yet to reach its dead-letter queue. If it has a filter or is ordered, the
+leader checks the records in order, and `filtered_until` is the first offset that is still unchecked.
 
 Each handler takes (state, lease id, log time, *arguments); see declaration.py.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
+from cluster.model.features import LEVEL_11
+from node.delivery import key_order
 from node.delivery.discard_counts import DEAD_LETTER_UNSET, SEEK, skipped_by_seek
 from node.delivery.record_state import DeliveryRules
 from node.delivery.subscription import SharedSubscription
@@ -22,6 +25,7 @@ from node.state.commands.dead_letters import DISCARD_RUNS_MAX
 from node.state.commands.declaration import ENTRY_RANGES_MAX, command
 from node.state.commands.interface import State
 from node.state.subscriptions import NO_FILTER, TopicSubscription
+from node.structures.ranges import subtract
 
 
 @command(7)
@@ -58,7 +62,7 @@ def create(
     state.shared[name] = shared
     shared.rules = DeliveryRules(*rules)
     state.may_be_fair = True  # makes the leader check whether the rules have `fair_by`
-    filtered_until = start if has_filter else NO_FILTER
+    filtered_until = start if has_filter or shared.rules.ordered else NO_FILTER
     state.topic_subscriptions[name] = TopicSubscription(subscription_id, shared, filtered_until)
     state.transactions.reset_subscription(name)
     state.subscriptions_changed = True
@@ -88,7 +92,10 @@ def configure(
     outbox = subscription.outbox
     current_version = outbox.target.version  # the catalogue version of both the target and the rules
     if version > current_version:
+        was_ordered = shared.rules.ordered
         shared.rules = DeliveryRules(*rules)
+        if shared.rules.ordered and not was_ordered:
+            key_order.read_keys_again(shared.window, shared.window.floor)
         state.may_be_fair = True  # makes the leader check whether the rules have `fair_by`
         outbox.set_subscription_target(queue, version)
     # Without a dead-letter queue, discard the pending dead letters. The budget bounds one command's work.
@@ -128,7 +135,7 @@ def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int
     return start
 
 
-@command(38, cost=ENTRY_RANGES_MAX)
+@command(38, arguments={"keys": LEVEL_11}, cost=ENTRY_RANGES_MAX)
 def apply_filter(
     state: State,
     _: int,
@@ -138,18 +145,37 @@ def apply_filter(
     first: int,
     end: int,
     unmatched: list[list[int]],
+    keys: list[list[int]] | None = None,
     /,
 ) -> bool:
-    """Mark [first, end) as checked against the filter, and drop the ranges that do not match."""
+    """Mark [first, end) as checked against the filter, and drop the ranges that do not match.
+
+    For an ordered subscription, `keys` has a `KeyRun` for the other records that have a key.
+    """
     subscription = _find(state, name, subscription_id)
     if subscription is None or subscription.filtered_until != first:
         return False  # a seek or trim happened after the leader scanned these records
+    if subscription.shared.rules.ordered != (keys is not None):
+        return False  # the setting has changed since
     for low, high in unmatched:
         # Unchecked records are normally not leased yet. But a late lease command that was meant for a deleted
         # subscription of the same name may have taken them, so drop leased ones too.
         subscription.shared.drop(log_time_ms, first=low, last=high, leased=True)
+    if keys:
+        key_order.group_by_key(subscription.shared.window, _visible(state, keys))
     subscription.shared.window.advance_filter(end)
     return True
+
+
+def _visible(state: State, keys: list[list[int]]) -> Iterator[key_order.KeyRun]:
+    """Leave out aborted and compacted records. A lease drops those, and without a group it drops many at once."""
+    aborted = state.transactions.aborted
+    for first, last, key in keys:
+        ranges = state.compaction.kept(first, last) if state.compaction else [(first, last)]
+        if aborted:
+            ranges = subtract(ranges, aborted.overlapping(first, last))
+        for low, high in ranges:
+            yield low, high, key
 
 
 @command(39)

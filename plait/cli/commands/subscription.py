@@ -190,7 +190,7 @@ def set_(topic: TopicName, name: SubscriptionName, /, *settings: str, options: O
     name
         Subscription name.
     settings
-        NAME=VALUE pairs for max_deliveries, dead_letter, max_leased, isolation, fair_by,
+        NAME=VALUE pairs for max_deliveries, dead_letter, max_leased, isolation, ordered, fair_by,
         max_deliver_records_per_s and max_deliver_records_per_key_per_s. "none" removes one.
     """
     try:

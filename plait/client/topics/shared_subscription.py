@@ -33,6 +33,8 @@ class SharedOptions(TypedDict, total=False):
     """The dead-letter queue, or its name. Without one, dead letters are discarded."""
     filter: Filter
     """Deliver only matching messages, and treat the rest as acknowledged."""
+    ordered: bool
+    """Deliver the messages of one key one at a time, and in order. False by default, except in a worker."""
     fair_by: str
     """Deliver the messages of different tenants in turn. The tenant is read from "key" or "header:NAME"."""
     max_deliver_records_per_s: float

@@ -19,6 +19,7 @@ SAMPLES: list[Sample] = [
     Sample("max_deliver_records_per_s", 5),
     Sample("max_deliver_records_per_s ?with a decimal point", 0.5),
     Sample("max_deliver_records_per_key_per_s", 2),
+    Sample("ordered", True),
     Sample("keep_jobs_ms", 60_000),
     Sample("keep_jobs_bytes", 1_000_000),
 ]
@@ -90,8 +91,9 @@ NO_CLIENT: dict[str, list[str]] = {
     "The catalogue refuses the subscription's setting first.": [
         f"partition {command} rules {rule}"
         for command in ("configure", "create")
-        for rule in ("interval_ns", "key_interval_ns")
+        for rule in ("interval_ns", "key_interval_ns", "ordered")
     ],
+    "Only an ordered subscription has them.": ["partition apply_filter keys"],
     "Below its level, a node makes no claims. See test_access_upgrade.py.": [
         "catalogue ClaimGroup",
         "catalogue ReleaseGroups",

@@ -128,7 +128,8 @@ FAIRNESS = "fairness"
 CREDIT = "credit"
 RATES = "rates"
 JOBS = "jobs"
-SINGLE_WORKLOADS = (TIERING, FAIRNESS, CREDIT, RATES, JOBS)
+ORDER = "order"
+SINGLE_WORKLOADS = (TIERING, FAIRNESS, CREDIT, RATES, JOBS, ORDER)
 """Each stands for the gateways layer with only that workload."""
 LONG_MS: Mapping[str, tuple[int, int]] = {
     "lossy": (300, 2_500),
@@ -340,6 +341,8 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
         return replace(shape, workload=CREDIT)
     if layer == "gateways" and seed % 67 == 66:
         return replace(shape, workload=RATES)
+    if layer == "gateways" and seed % 71 == 70:
+        return replace(shape, workload=ORDER)
     if layer == "gateways" and seed > 50 and seed % 7 == 3:
         return replace(shape, workload=JOBS)
     if layer == "gateways" and seed > 100 and seed % 10 == 1:

@@ -199,6 +199,7 @@ STATES = {
         "partition added to a consumer",
         "suspect delivered to an isolating consumer",
     ),
+    "order": ("key passed another that waits", "redrive to an ordered subscription"),
     "rates": ("permit lent by another leader", "key held back while another is served"),
     "jobs": (
         "unique job repeated",

@@ -51,6 +51,7 @@ class TopicLog(PartitionLog):
             fair_by=self.pick("", "key"),
             interval_ns=self.pick(0, 0, 10**15),
             key_interval_ns=self.pick(0, 0, 1),
+            ordered=self.level >= LEVEL_11 and self.chance(0.4),
         )
         return rules.encoded()
 
@@ -97,7 +98,10 @@ class TopicLog(PartitionLog):
         first = subscription.filtered_until
         self.require(first != NO_FILTER)
         end = self.number(first + 1, self.state.last_stable_offset)
-        return subscriptions.apply_filter(name, subscription.subscription_id, first, end, [self.span(first, end)])
+        scanned = [first, end, [self.span(first, end)]]
+        if subscription.shared.rules.ordered:
+            scanned.append([[offset, offset, offset % 3] for offset in range(first, end) if offset % 5])
+        return subscriptions.apply_filter(name, subscription.subscription_id, *scanned)
 
     @step(3)
     def move_dead_letters(self):

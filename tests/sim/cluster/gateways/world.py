@@ -31,6 +31,7 @@ from tests.sim.cluster.gateways.final_answers import FinalAnswers
 from tests.sim.cluster.gateways.jobs import Jobs
 from tests.sim.cluster.gateways.kafka_groups import KafkaGroups
 from tests.sim.cluster.gateways.kafka_transactions import KafkaTransactions
+from tests.sim.cluster.gateways.key_order import KeyOrder
 from tests.sim.cluster.gateways.logins import Logins
 from tests.sim.cluster.gateways.mirrors import Mirrors
 from tests.sim.cluster.gateways.passwords import Passwords
@@ -82,6 +83,7 @@ WORKLOADS = {
     "credit": Credit,
     "jobs": Jobs,
     "rates": RateLimits,
+    "order": KeyOrder,
 }
 
 

@@ -1,4 +1,4 @@
-"""Applies the rate limits in a worker's code to a shared subscription, by the rule in deploy.py."""
+"""Applies the settings in a worker's code to a shared subscription, by the rule in deploy.py."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from plait.client.client import Client
 from plait.client.destination import Description
 from plait.client.reconcile import Plan, reconcile, remembered_in
 from plait.client.topics.topic import Topic
-from plait.wire.worker_settings import RATE_LIMITS_PREFIX, declared_by_worker
+from plait.wire.worker_settings import SUBSCRIPTION_PREFIX, declared_by_worker
 from plait.worker.deploy import changes_in_code
 
 
-class SubscriptionLimits(NamedTuple):
+class SubscriptionCode(NamedTuple):
     subscription: str
     code: Mapping[str, Any]
 
     async def apply(
         self, client: Client, topic: Topic, found: Description, settings: Mapping[str, Any], *, is_start: bool
     ) -> Mapping[str, Any]:
-        """Return the subscription's settings afterwards. Raises PlaitError if the broker refuses the limits."""
-        last = declared_by_worker(remembered_in(found), RATE_LIMITS_PREFIX + self.subscription) or {}
+        """Return the subscription's settings afterwards. Raises PlaitError if the broker refuses them."""
+        last = declared_by_worker(remembered_in(found), SUBSCRIPTION_PREFIX + self.subscription) or {}
         code = self.code if is_start else last  # a newer deploy may have replaced a running worker's code
         current = {name: settings.get(name) for name in (*code, *last)}
         if changes := changes_in_code(code, last, current):
@@ -34,7 +34,7 @@ class SubscriptionLimits(NamedTuple):
     def _plan_remembering(self, found: Description, _: Collection[str]) -> Plan:
         """A subscription has no attributes, so its topic remembers the declaration."""
         remembered = remembered_in(found)
-        attribute = RATE_LIMITS_PREFIX + self.subscription
+        attribute = SUBSCRIPTION_PREFIX + self.subscription
         remembered.pop(attribute, None)
         if self.code:
             remembered[attribute] = json.dumps(self.code, sort_keys=True)
