@@ -120,7 +120,7 @@ class PartitionContext:
     await_jobs: Callable[[int, list[Range]], Promise[list[Range]]] = lambda group, ranges: rejected(
         Unavailable("there are no other partitions")
     )
-    """Waits a while for jobs of a Raft group to end, and returns the ranges that still have unfinished ones."""
+    """Waits a while for jobs of a Raft group to end, and returns those that were unfinished at first."""
     request_permits: Callable[[int, PermitRequest], Promise[dict[bytes, Grant]]] = lambda group, request: rejected(
         Unavailable("there are no other partitions")
     )

@@ -17,7 +17,7 @@ from plait.wire.errors import NotFound
 from plait.wire.headers.jobs import JobId
 from plait.wire.jobs import UNFINISHED, JobReport
 
-QUEUE_CHARACTERS_MAX = 28
+QUEUE_CHARACTERS_MAX = 27
 """Django's ids have fewer than 64 characters, so a longer name of one of the backend's QUEUES is abbreviated."""
 
 _STATUSES = {

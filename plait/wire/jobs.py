@@ -17,6 +17,10 @@ Effect = Literal["none", "cancelled", "notified", "hastened", "requeued", "redri
 """What a cancel or a retry has done."""
 
 
+NOT_STARTED_MS = -1
+"""The `started_ms` of a delivery at which the worker found no attempt left, and so did not run the job."""
+
+
 class Outcome(Struct, array_like=True, omit_defaults=True, gc=False):
     """How one attempt ended. A queue's log stores it in this field order."""
 

@@ -20,6 +20,7 @@ from plait.client.messages.types import Leased
 from plait.client.queues.replies import error_reply
 from plait.wire.errors import BadRequest, PlaitError, RecordTooLarge
 from plait.wire.headers.dead_letters import shorten_error
+from plait.wire.jobs import NOT_STARTED_MS
 from plait.worker import job_records
 from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject, Stopped, task_of
 from plait.worker.decode_grace import DecodeGrace
@@ -118,7 +119,7 @@ class Outcomes:
     def _record_fields(self, run: Run) -> tuple[int, int]:
         """Return when the attempt began, in Unix milliseconds, and the most that its record may have."""
         started_ms = self._environment.wall_ms() - round((time.monotonic() - run.began_s) * 1000)
-        return started_ms, run.message.lease.tracker.record_bytes_max()
+        return NOT_STARTED_MS if run.is_exhausted else started_ms, run.message.lease.tracker.record_bytes_max()
 
     def _failure_record(self, run: Run, error: BaseException) -> bytes:
         return job_records.failure(error, *self._record_fields(run)) if self._is_job(run) else b""

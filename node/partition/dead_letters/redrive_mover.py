@@ -48,7 +48,7 @@ from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.headers.dead_letters import PREFIX, SUBSCRIPTION, read_deaths
 from plait.wire.headers.delivery import GROUP
-from plait.wire.headers.jobs import read_origin
+from plait.wire.headers.jobs import read_origin, with_origin
 from plait.wire.partitioning import partition_for_key, partitioning_key
 from replication.runtime.promise import Promise
 from replication.storage.log import GroupLog
@@ -384,7 +384,8 @@ class RedriveMover:
         def headers(record: Record) -> Headers:
             if self._keeps_schedule(spec, record.headers, cache.producer_id(record.offset)):
                 window = self._state.shared[QUEUE_SUBSCRIPTION].window
-                return scheduled_headers(record, window, target_has_delay=spec.target_has_delay)
+                scheduled = scheduled_headers(record, window, target_has_delay=spec.target_has_delay)
+                return with_origin(scheduled, self._origin.partition, record.offset)  # a job keeps its id
             kept = with_source_route(kept_headers(record), name)
             if not spec.id_header:
                 return kept

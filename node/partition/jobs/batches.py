@@ -1,7 +1,7 @@
 """Releases a batch's callback, which is a job that is held until others have ended.
 
-The callback's leader asks the other jobs' leaders, which answer once those have ended. An ending is final and a
-release can be repeated, so a new leader simply asks again.
+The callback's leader asks the other jobs' leaders, which answer once those have ended. A job can be retried
+meanwhile, so it asks until none has had to wait. A release can be repeated, so a new leader simply asks again.
 """
 
 from __future__ import annotations
@@ -48,21 +48,23 @@ class HeldJobs:
         return not self.is_stopped and self._state.jobs is not None and offset in self._state.jobs.held
 
     async def _release(self, offset: int, awaited: Awaited) -> None:
-        left = awaited.ranges
         while self._is_held(offset):
             try:
-                if left:
-                    partition = next(iter(left))
-                    left[partition] = await self._unfinished(awaited.queue, partition, left[partition])
-                    if not left[partition]:
-                        del left[partition]
-                else:
+                if await self._have_all_ended(offset, awaited):
                     await self._submit(job_commands.release_held(offset)).wait()
             except PlaitError:
                 await self._context.clock.sleep_ms(RETRY_MS)
 
+    async def _have_all_ended(self, offset: int, awaited: Awaited) -> bool:
+        """Wait for the jobs, and return whether that was unnecessary."""
+        had_ended = True
+        for partition, ranges in awaited.ranges.items():
+            while self._is_held(offset) and await self._unfinished(awaited.queue, partition, ranges):
+                had_ended = False
+        return had_ended and self._is_held(offset)
+
     async def _unfinished(self, name: str, partition: int, ranges: list[Range]) -> list[Range]:
-        """Return the ranges that still have unfinished jobs, after a wait. A deleted queue has none."""
+        """Return the ranges that had unfinished jobs, after a wait for those. A deleted queue has none."""
         context = self._context
         queue = context.topic(name)
         if queue is None or partition >= len(queue.groups):

@@ -22,7 +22,7 @@ from node.structures.ranges import Range
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import StorageDamaged
 from plait.wire.headers.jobs import NONCE, TASK, check_value, first_offset
-from plait.wire.jobs import FailedAttempt, JobPage, JobReport, Outcome
+from plait.wire.jobs import NOT_STARTED_MS, FailedAttempt, JobPage, JobReport, Outcome
 
 FAILURES_MAX = 20
 """How many of a job's failed attempts a detailed report has."""
@@ -146,15 +146,19 @@ class JobReader:
         for failure in failures:
             outcome = await self._outcome(failure.pointer)
             if outcome is not None:
+                number = failure.attempts
+                if outcome.started_ms == NOT_STARTED_MS:  # it reports on the attempt before, which has crashed
+                    number -= 1
+                    report.attempts = number
                 report.failures.append(
                     FailedAttempt(
-                        failure.attempts,
+                        number,
                         failure.at_ms,
                         outcome.error,
                         outcome.error_type,
                         outcome.traceback,
                         outcome.worker,
-                        outcome.started_ms,
+                        max(0, outcome.started_ms),
                     )
                 )
         if not report.failures:

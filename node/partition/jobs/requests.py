@@ -79,10 +79,11 @@ class JobRequests:
         return await self._reader().page(offset, limit, task, wanted_status)
 
     async def unfinished(self, ranges: Sequence[Range], wait_ms: int) -> list[Range]:
-        """Wait up to `wait_ms` for the jobs in `ranges` to end, and return the ranges that still have any."""
+        """Return the jobs in `ranges` that are unfinished now, after waiting up to `wait_ms` for them to end."""
         deadline_ns = self._now_ns() + wait_ms * NS_PER_MS
         await self._confirm()
-        left = list(ranges)
+        found = status.unfinished_within(self._replica.state, ranges)
+        left = list(found)
         while left and (jobs := self._replica.state.jobs) is not None:
             unfinished = jobs.unfinished.within(*left[-1])
             if not unfinished:
@@ -90,8 +91,8 @@ class JobRequests:
                 continue
             _, newest = unfinished[-1]  # it is likely to end last
             if not await self._wait_for_end(newest, deadline_ns):
-                return left
-        return []
+                break
+        return found
 
     async def retry(self, offset: int, check: str, latest_offset: int) -> None:
         """Publish a copy of the ended job at `latest_offset`, unless that has been done since it was looked up."""

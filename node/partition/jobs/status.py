@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from heapq import merge
 from operator import attrgetter
 
@@ -17,7 +17,7 @@ from node.delivery.record_state import (
 from node.state.jobs.ledger import Fact
 from node.state.jobs.rows import Kind
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.structures.ranges import Range
+from node.structures.ranges import Range, RangeSet, normalize
 from plait.wire.jobs import JobReport, JobStatus
 
 ENDINGS: dict[Kind, tuple[JobStatus, str]] = {
@@ -65,6 +65,19 @@ def notes_of(state: PartitionState, offset: int, kind: Kind) -> list[Fact]:
 def copies_of(state: PartitionState, offset: int) -> list[int]:
     """Return the offsets of the copies that retries and redrives have made of a job, newest first."""
     return [note.pointer for note in reversed(notes_of(state, offset, Kind.CONTINUED))]
+
+
+def unfinished_within(state: PartitionState, ranges: Sequence[Range]) -> list[Range]:
+    """Return the offsets of the unfinished jobs in `ranges`, and those of their unfinished copies."""
+    jobs = state.jobs
+    if jobs is None:
+        return []
+    wanted = RangeSet(normalize(ranges))
+    found = [part for first, last in wanted for part in jobs.unfinished.within(first, last)]
+    for offset in jobs.ledger.continued(min(ranges)[0], max(last for _, last in ranges)) if ranges else ():
+        if offset in wanted:
+            found += [(copy, copy) for copy in copies_of(state, offset) if copy in jobs.unfinished]
+    return found
 
 
 def is_forgotten_dead_letter(state: PartitionState, offset: int, record: RecordState) -> bool:

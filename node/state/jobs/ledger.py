@@ -119,6 +119,15 @@ class Ledger:
         near = [each for each in self.generations if each.notes.start <= offset < each.notes.end]
         return [fact for generation in near for fact in generation.facts(generation.notes, offset)]
 
+    def continued(self, first: int, last: int) -> Iterator[int]:
+        """Yield the offsets in first..last of the jobs that have a copy."""
+        for generation in self.generations:
+            if generation.notes.overlaps(first, last):
+                for offset, _ in generation.notes.ranges(first, [Kind.CONTINUED]):
+                    if offset > last:
+                        break
+                    yield offset
+
     def ended(self, offset: int, kinds: Collection[int]) -> Iterator[Range]:
         """Yield the sorted offsets, from `offset` on, of the jobs that ended in some ways. Add none meanwhile."""
         return merge(*(generation.endings.ranges(offset, kinds) for generation in self.generations))

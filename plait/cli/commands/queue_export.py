@@ -26,13 +26,15 @@ from plait.cli.common.message_source import MessageSource
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit
 from plait.cli.common.session import interrupting_signals, usage_error, with_client
+from plait.client.queues.jobs import get_job
 from plait.common.exit_codes import print_error
 from plait.common.plural import plural
 from plait.common.progress import Progress
 from plait.config.paths import expand_home
 from plait.wire.batch import Record, packed_headers
+from plait.wire.errors import FEATURE_LEVEL, PlaitError
 from plait.wire.headers.delivery import DELAY, DELIVER_AT, EXPIRES_AT, TTL
-from plait.wire.headers.jobs import with_origin
+from plait.wire.headers.jobs import TASK, JobId, with_origin
 from plait.wire.native.requests.browse import PEEK_MESSAGES_MAX
 
 THROTTLED_PAUSE_S = 0.5
@@ -145,10 +147,23 @@ class Exporter:
             # A held message that has been delivered is being acknowledged, and returns if its transaction aborts.
             if message.state == "held" and not message.deliveries:
                 self.uncommitted += 1
-            else:
+            elif not await self._is_cancelling(message):
                 lines.append(self._encoder.line(with_absolute_times(message)))
         await self._write(b"".join(lines))
         return len(lines)
+
+    async def _is_cancelling(self, message: PeekedMessage) -> bool:
+        """A cancelled job stays in its queue until its worker has stopped it, and must not run again."""
+        connection = self._client._connection
+        if message.state != "leased" or TASK not in dict(message.header_items):
+            return False
+        try:
+            report = await get_job(connection, JobId(self._queue.name, message.partition, message.offset))
+        except PlaitError as error:
+            if isinstance(error, NotFound) or error.reason == FEATURE_LEVEL:
+                return False
+            raise
+        return report.is_cancelling or report.status == "cancelled"
 
     async def _write(self, data: bytes) -> None:
         """Write in a thread, so that the connection stays alive while a pipe's reader is slow."""

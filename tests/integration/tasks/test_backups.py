@@ -6,6 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 import plait
+import plait.blocking
 from plait.cli.main import main
 from plait.testing.worker import WorkerThread
 from tests.integration.kafka.broker import running_broker
@@ -77,6 +78,32 @@ def test_a_restore_brings_back_results_schedules_unique_keys_and_callbacks(broke
             assert batch.callback.status == "scheduled"
             batch.jobs[1].retry()
             assert batch.callback.result(HANG_S) == 0.625
+
+
+def test_a_job_keeps_its_id_when_a_purge_is_undone(broker_named, tmp_path):
+    app, invert, _ = define_tasks()
+    with broker_named("first") as address, plait.blocking.connect(address) as client:
+        jobs = [invert.using(key=str(number)).enqueue(number) for number in (1, 2, 4, 8)]
+        assert main(["backup", str(tmp_path / "backup")]) == 0
+        client.queue("tasks").purge()
+        assert main(["restore", str(tmp_path / "backup"), "--only", "tasks", "--into", "tasks"]) == 0
+        assert {job.retry().status for job in jobs} == {"waiting"}
+        assert client.queue("tasks").backlog().records == 4
+        with working(app, address):
+            assert [job.result(HANG_S) for job in jobs] == [1, 0.5, 0.25, 0.125]
+
+
+def test_an_export_leaves_out_a_running_job_that_is_cancelled(broker_named, tmp_path):
+    _, invert, _ = define_tasks()
+    with broker_named("first") as address, plait.blocking.connect(address) as client:
+        cancelled, running = invert.using(key="a").enqueue(1), invert.using(key="a").enqueue(2)
+        assert len(client.queue("tasks").receive(2)) == 2
+        assert cancelled.cancel().is_cancelling
+        assert main(["queue", "export", "tasks", str(tmp_path / "jobs")]) == 0
+        client.delete("tasks")
+        client.queue("tasks", partitions=2)
+        assert main(["queue", "import", "tasks", str(tmp_path / "jobs")]) == 0
+        assert [info.id for info in client.queue("tasks").jobs()] == [running.id]
 
 
 def test_an_id_from_after_the_backup_does_not_name_the_new_job_at_its_position(broker_named, tmp_path):

@@ -220,6 +220,19 @@ def test_many_results_are_awaited_at_once(app, plait_worker):
     assert asyncio.run(gather()) == list(range(0, 1_000, 2))
 
 
+def test_a_job_that_comes_without_an_attempt_left_has_not_had_another(app, plait_worker, client):
+    @app.task(max_attempts=1)
+    def work() -> None: ...
+
+    job = work.enqueue()
+    (message,) = client.queue("tasks").receive()
+    message.nack()  # which counts, as the crash of a job that runs alone does
+    plait_worker(app)
+    with pytest.raises(plait.JobFailed, match="No attempts left after 1"):
+        job.result(HANG_S)
+    assert (job.info().attempts, [failure.number for failure in job.info().failures]) == (1, [1])
+
+
 def test_any_exception_is_recorded(app, plait_worker):
     """https://github.com/celery/celery/issues/422"""
 

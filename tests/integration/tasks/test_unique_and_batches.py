@@ -152,6 +152,27 @@ def test_a_batch_waits_for_the_first_job_of_a_duplicate(app, client):
     until(lambda: batch.callback.status == "waiting")
 
 
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_the_callback_waits_for_a_job_that_is_retried_before_the_others_end(app, plait_worker, partitions):
+    @app.task(partitions=partitions)
+    def work() -> None: ...
+
+    @app.task(queue="callbacks")
+    def callback(jobs: list[plait.Job[None]]) -> list[str]:
+        return [job.status for job in jobs]
+
+    batch = callback.enqueue_batch([work.using(key=key).prepare() for key in "abcdef"])
+    for job in batch.jobs:
+        job.cancel()
+        job.retry()
+    for job in batch.jobs[1:]:
+        job.cancel()
+    with pytest.raises(plait.TimedOut, match="scheduled"):
+        batch.callback.result(0.3)
+    plait_worker(app)
+    assert batch.callback.result(HANG_S) == ["done", *["cancelled"] * 5]
+
+
 def test_a_retried_callback_still_waits_for_its_jobs(app):
     part, count = counting_tasks(app)
     batch = count.enqueue_batch([part.prepare(1)])
