@@ -19,6 +19,7 @@ from plait.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from plait import blocking as blocking
+    from plait import outbox as outbox
     from plait.client.client import Backlog as Backlog
     from plait.client.client import Client as Client
     from plait.client.client import Description as Description
@@ -169,12 +170,12 @@ _EXPORTS = {
 }
 _MODULE_OF = {name: module for module, names in _EXPORTS.items() for name in names}
 
-__all__ = sorted(["__version__", "blocking", *_MODULE_OF])
+__all__ = sorted(["__version__", "blocking", "outbox", *_MODULE_OF])
 
 
 def __getattr__(name: str) -> object:
-    if name == "blocking":
-        return import_module("plait.blocking")
+    if name in ("blocking", "outbox"):
+        return import_module(f"plait.{name}")
     module = _MODULE_OF.get(name)
     if module is None:
         raise AttributeError(f"module 'plait' has no attribute {name!r}")

@@ -450,3 +450,17 @@ tests:
             exp_annotations:
               summary: "Nothing expires in the queues and topics that were restored."
               description: "Check their messages, then run `plait restore --resume-expiry`."
+
+  - name: an outbox is stuck
+    interval: 1m
+    input_series:
+      - {series: 'plait_outbox_oldest_row_age_seconds{job="workers", instance="a", database="shop"}', values: 0+60x10}
+    alert_rule_test:
+      - {alertname: PlaitOutboxRowOld, eval_time: 5m, exp_alerts: []}
+      - alertname: PlaitOutboxRowOld
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: workers, database: shop}
+            exp_annotations:
+              summary: "The outbox of shop has a row that is over five minutes old."
+              description: "The relay's log says why. A row that Plait has refused has the reason in its column `error`."

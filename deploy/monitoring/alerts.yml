@@ -284,3 +284,13 @@ groups:
         annotations:
           summary: "Subscription {{ $labels.subscription }} of {{ $labels.topic }} is over an hour behind."
           description: "Add consumers, or delete the subscription if it is no longer used."
+
+  - name: plait-outbox
+    rules:
+      - alert: PlaitOutboxRowOld
+        expr: max by (job, database) (plait_outbox_oldest_row_age_seconds) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The outbox of {{ $labels.database }} has a row that is over five minutes old."
+          description: "The relay's log says why. A row that Plait has refused has the reason in its column `error`."

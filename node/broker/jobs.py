@@ -7,6 +7,7 @@ that a later redrive cannot run it again.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from msgspec import convert
@@ -47,8 +48,23 @@ class JobService(BrokerService):
 
     def get(self, job: JobId, wanted: Wanted = _BRIEF, wait_ms: int = 0) -> Promise[JobReport]:
         """Describe a job, after waiting up to `wait_ms` for it to end. Rejects with NotFound."""
+        if job.is_from_outbox:
+            return self._search(job, wanted, wait_ms)
+        return self._ask(job, wanted, wait_ms)
+
+    def _ask(self, job: JobId, wanted: Wanted, wait_ms: int) -> Promise[JobReport]:
         request = JobRpc(job.offset, job.check, wanted, wait_ms)
         return self._resolver.retry_if_stale(lambda: self._call(job, request))
+
+    @spawned("find job")
+    async def _search(self, job: JobId, wanted: Wanted, wait_ms: int) -> JobReport:
+        """Ask each partition, starting with the one in which the relay puts a job without a key."""
+        partitions = len((await self._queue(job.queue)).groups)
+        *others, last = [(job.offset + step) % partitions for step in range(partitions)]
+        for partition in others:
+            with suppress(NotFound):
+                return await self._ask(job._replace(partition=partition), wanted, wait_ms).wait()
+        return await self._ask(job._replace(partition=last), wanted, wait_ms).wait()
 
     @spawned("jobs")
     async def page(self, name: str, start: tuple[int, int], limit: int, task: str, status: str) -> JobPage:
@@ -71,6 +87,7 @@ class JobService(BrokerService):
     async def cancel(self, job: JobId) -> JobReport:
         """End a job that is not running, or tell its holder. One that has ended stays as it is."""
         report = await self.get(job).wait()
+        job = job._replace(partition=report.partition)
         if report.status not in UNFINISHED:
             return report
         if report.is_moving:
@@ -81,7 +98,8 @@ class JobService(BrokerService):
             after = await self.get(job).wait()
         except NotFound:  # only jobs are remembered
             if was_discarded:
-                return replace(report, status="cancelled", due_ms=0, effect="cancelled")
+                ended_ms = self._clock.wall_ms()
+                return replace(report, status="cancelled", due_ms=0, ended_ms=ended_ms, effect="cancelled")
             if report.status == "running":
                 return replace(report, is_cancelling=True, effect="notified")
             raise
@@ -100,6 +118,7 @@ class JobService(BrokerService):
         `may_write` gets the key of the queue or topic that the message goes to, and raises if that is refused.
         """
         report = await self._once_moved(job)
+        job = job._replace(partition=report.partition)
         effect: Effect
         if report.status in ("scheduled", "retrying") and report.due_ms:
             may_write(job.queue)

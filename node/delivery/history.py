@@ -10,7 +10,7 @@ reads it and no snapshot contains it. `known_since` reports how far back it is c
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container
+from collections.abc import Container, Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -183,19 +183,23 @@ class History:
         return sorted(recent, key=lambda event: event.at_ms)
 
     def ranges_of(
-        self, kinds: Container[int], lease_ids: Container[int], owner: str = ""
+        self, kinds: Container[int], items: Iterable[Sequence[int]], owner: str = ""
     ) -> list[tuple[int, int]]:
-        """Return the offset ranges that had one of the given events while held under one of the given leases.
+        """Return the parts of (lease id, first, last) items that had one of the given events under their lease.
 
         The id of the lease's owner must begin with `owner`.
         """
+        by_lease: dict[int, list[tuple[int, int]]] = {}
+        for lease_id, first, last in items:
+            by_lease.setdefault(lease_id, []).append((first, last))
         events = [(event.first, event.last, event.state) for event in self._others if event.kind in kinds]
         if ACKED in kinds:
             events += [(ack.first, ack.last, ack.state) for ack in self._acked]
         return [
-            (first, last)
+            (max(first, low), min(last, high))
             for first, last, state in events
-            if state.lease_id in lease_ids and state.consumer.startswith(owner)
+            for low, high in by_lease.get(state.lease_id, ())
+            if low <= last and first <= high and state.consumer.startswith(owner)
         ]
 
     def last_settled_ms(self) -> int:

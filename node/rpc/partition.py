@@ -249,10 +249,9 @@ class SettleReceivedRpc(SettleLeasesRpc):
             if partition is None or shared is None:  # deleted meanwhile, so there is no history to check
                 promise.complete_from(done)
                 return
-            lease_ids = {lease_id for lease_id, *_ in items}
             # The three cases of the class's docstring, in order. `without_trimmed` handles the last.
-            gone = shared.history.ranges_of(_EVENTS[kind], lease_ids)
-            gone += shared.history.ranges_of((DROPPED,), lease_ids, SHARE_REQUEST)  # purged from a share consumer
+            gone = shared.history.ranges_of(_EVENTS[kind], items)
+            gone += shared.history.ranges_of((DROPPED,), items, SHARE_REQUEST)  # purged from a share consumer
             settled = done.value._replace(lost=subtract(done.value.lost, normalize(gone)))
             promise.resolve(leases.without_trimmed(partition.state, subscription, settled))
 

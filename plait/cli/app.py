@@ -55,6 +55,11 @@ COMMANDS = {
         "Imports TARGET from the current directory. SIGTERM or Ctrl-C lets running handlers finish; a second "
         "signal exits at once.",
     ),
+    "relay": (
+        "plait.cli.commands.relay:relay",
+        "Send the rows of a database's outbox.\n\n"
+        "Runs until SIGTERM or Ctrl-C. Any number of relays can serve one database. Needs the extra `sqlalchemy`.",
+    ),
     "recover": (
         "plait.cli.commands.recover:recover",
         "Recover from a lost quorum or damaged storage.\n\n"

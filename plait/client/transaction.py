@@ -18,7 +18,7 @@ import anyio
 
 from plait.client.messages.delivery import DeliveryOptions
 from plait.client.messages.leases import Settlement, lease_lost
-from plait.client.messages.types import Headers, Leased, encode_message
+from plait.client.messages.types import HeaderPairs, Headers, Leased, encode_message
 from plait.client.messages.values import Text, Value
 from plait.client.network.connection import Connection, Reply
 from plait.client.publishing.accumulator import Accumulator, AccumulatorOptions, PartitionBuffer
@@ -128,9 +128,19 @@ class Transaction:
         The other arguments are those of `Queue.publish`. Raises RecordTooLarge, NotFound, or the error of an
         earlier publish in this transaction.
         """
+        await self._add(to, *encode_message(value, key, headers, delivery), timestamp_ms, partition)
+
+    async def _add(
+        self,
+        to: Queue | Topic,
+        data: bytes | None,
+        key: bytes | None,
+        pairs: HeaderPairs,
+        timestamp_ms: int | None,
+        partition: int | None,
+    ) -> None:
         self._check_open()
         accumulator = self._accumulator(to)
-        data, key, pairs = encode_message(value, key, headers, delivery)
         if partition is None:
             routing_key = partitioning_key(key, pairs) if pairs else key
             partition = (

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
 from uuid import uuid4
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
@@ -18,6 +20,9 @@ from plait.client.queues.jobs import get_job
 from plait.django import results
 from plait.django.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, base, signals
 from plait.django.messages import TaskCall, find_task
+from plait.django.outbox.settings import database_of
+from plait.outbox.database import of_django
+from plait.outbox.writing import job_row, unsent_job
 from plait.tasks.enqueue import Envelope, Target, enqueue
 from plait.tasks.link import Connected, Link
 from plait.wire.errors import FEATURE_LEVEL, NameInvalid, NotFound, PlaitError, WrongKind
@@ -26,7 +31,7 @@ from plait.wire.jobs import JobReport
 
 BROKER_OPTIONS = ("ADDRESS", "NAMESPACE")
 HANDLER_OPTIONS = ("CONCURRENCY", "MAX_ATTEMPTS", "BACKOFF_S", "BACKOFF_MAX_S", "TIMEOUT_S", "DECODE_GRACE_S")
-OPTIONS = (*BROKER_OPTIONS, "DEADLINE_S", *HANDLER_OPTIONS)
+OPTIONS = (*BROKER_OPTIONS, "DEADLINE_S", "OUTBOX", *HANDLER_OPTIONS)
 PRIORITY_STEPS = (-49, -9, 0, 1, 2, 5, 10, 50, 100)
 """The lowest Django priority of each of Plait's priorities 1 to 9. The steps are finest near the default, 0."""
 
@@ -56,7 +61,7 @@ class PlaitBackend(BaseTaskBackend):
         return {name.lower(): self.options[name] for name in names if self.options.get(name) is not None}
 
     def enqueue(self, task: base.Task[..., Any], args: Any, kwargs: Any) -> base.TaskResult[Any]:
-        """Return once the task is durable. Raises the errors of `plait.Queue.publish`."""
+        """Return once the task is durable, or is in the outbox. Raises the errors of `plait.Queue.publish`."""
         self.validate_task(task)
         if find_task(task.module_path) is None:
             raise InvalidTask(f"A worker cannot find {task.module_path}. Decorate that function with @task.")
@@ -68,7 +73,12 @@ class PlaitBackend(BaseTaskBackend):
         if (when := task.run_after) is not None:
             options["deliver_at"] = when if timezone.is_aware(when) else timezone.make_aware(when)
         value = replace(call, args=result.args, kwargs=result.kwargs).encode().encode()
-        job = self._link().call(partial(_publish, task.queue_name, task.module_path, value, options))
+        job: JobId | None
+        if (alias := database_of(self.options)) is not None:
+            row, job = job_row(task.queue_name, value, Envelope.of(task.module_path, options))
+            row.insert(of_django(connections[alias]))
+        else:
+            job = self._link().call(partial(_publish, task.queue_name, task.module_path, value, options))
         if job is not None:
             object.__setattr__(result, "id", results.result_id(job, self.queues))  # it is frozen
         signals.task_enqueued.send(type(self), task_result=result)
@@ -78,7 +88,7 @@ class PlaitBackend(BaseTaskBackend):
         """Raises TaskResultDoesNotExist, also once the queue has forgotten the task's job."""
         try:
             job = results.job_id(result_id, self.queues)
-            report = self._link().call(partial(report_of, job))
+            report = self._report_of(job)
             call: TaskCall = decode_json(report.arguments or b"", TaskCall)
         except (NotFound, WrongKind, NameInvalid, TypeError, ValueError) as error:
             raise TaskResultDoesNotExist(result_id) from error
@@ -95,8 +105,17 @@ class PlaitBackend(BaseTaskBackend):
         """Return a task with the options that it was enqueued with. Raises InvalidTask."""
         return task.using(priority=call.priority, queue_name=queue, run_after=call.run_after, backend=self.alias)
 
+    def _report_of(self, job: JobId) -> JobReport:
+        ask_broker = partial(self._link().call, partial(report_of, job))
+        alias = database_of(self.options)
+        if alias is None or not job.is_from_outbox:
+            return ask_broker()
+        with suppress(NotFound):
+            return ask_broker()
+        return unsent_job(job, of_django(connections[alias])) or ask_broker()  # it may just have been sent
+
     def _link(self) -> Link:
-        link = _links.setdefault(self.alias, Link())
+        link = _links.get(self.alias) or _links.setdefault(self.alias, Link())
         link.arguments = self.arguments(*BROKER_OPTIONS, "DEADLINE_S")  # they change between tests
         return link
 

@@ -13,6 +13,7 @@ from traceback import format_exception
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
@@ -23,6 +24,7 @@ from plait.django import results
 from plait.django.backend import HANDLER_OPTIONS, PlaitBackend, report_of
 from plait.django.framework import InvalidTask, base, normalize_json, signals, task_backends
 from plait.django.messages import TaskCall, find_task
+from plait.django.outbox.settings import broker_of_outbox, database_of
 from plait.tasks.link import serving_link
 from plait.wire.errors import PlaitError, SettingInvalid
 from plait.worker.app import Worker
@@ -58,6 +60,9 @@ def create_worker(backend: str = "default", queues: Iterable[str] = (), **option
                     f"another. Pass --namespace {namespace!r}."
                 )
 
+    if (alias := database_of(found.options)) is not None:
+        broker_of_outbox(alias)  # raises if another backend's tasks would be sent to this one's broker
+        app.relay(connections[alias])
     for name in sorted(names):
         app.queue(name, **found.arguments(*HANDLER_OPTIONS) | options)(_handler(found, name))
     registrations = app._registry.registrations

@@ -65,6 +65,10 @@ class Enqueued(NamedTuple):
     """Where the job is now."""
 
 
+def new_nonce() -> bytes:
+    return os.urandom(NONCE_BYTES).hex().encode()
+
+
 def _unique_key(task: str, key: bytes) -> str:
     """Tasks that share a queue do not share keys."""
     text = f"{task}:{key.decode(errors='backslashreplace')}"
@@ -87,7 +91,7 @@ async def enqueue(
     A duplicate of a unique job gets that job's id. If the lookup fails, its own id names that job too, so the
     error is raised only if the caller `needs_originals`.
     """
-    nonces = [os.urandom(NONCE_BYTES).hex().encode() for _ in jobs]
+    nonces = [new_nonce() for _ in jobs]
     was_open = target.queue in connected.queues
     try:
         receipts = await _publish(await open_queue(connected, target), jobs, nonces)

@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
+import math
 import threading
+import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
+import anyio
+
 from plait.client.messages.values import decode_json
 from plait.client.queues.jobs import JobInfo, await_job, change_job, get_job, info_of
-from plait.client.runtime.durations import Duration
+from plait.client.runtime.durations import Duration, seconds
 from plait.tasks.link import Connected, Link
 from plait.wire.errors import NotFound
 from plait.wire.headers.jobs import JobId
 from plait.wire.jobs import JobReport, JobStatus
 
 R_co = TypeVar("R_co", covariant=True)
+RELAYED_WITHIN_S = 60.0
+"""The age from which a job of the outbox that the broker does not know is no longer expected."""
+RELAY_WAIT_S = 2.0
+"""How long a lookup waits for a younger one."""
+RELAY_POLL_S = 0.01
 
 
 class JobFailed(Exception):
@@ -113,11 +123,40 @@ class Job(Generic[R_co]):
         return await self._link.acall(partial(self._change, "retry"))
 
     async def _get(self, connected: Connected, *, with_details: bool = False) -> JobInfo:
-        report = await get_job(connected.client._connection, self._id, with_details=with_details)
-        return info_of(self._id.queue, self._checked(report))
+        get = partial(get_job, connected.client._connection, self._id, with_details=with_details)
+        return info_of(self._id.queue, self._checked(await self._once_relayed(get, RELAY_WAIT_S)))
 
     async def _await_end(self, timeout_s: Duration | None, connected: Connected) -> JobReport:
-        return self._checked(await await_job(connected.client._connection, self._id, timeout_s))
+        connection = connected.client._connection
+        if not self._id.is_from_outbox or (timeout_s is not None and not seconds(timeout_s) >= 0):
+            return self._checked(await await_job(connection, self._id, timeout_s))
+        limit_s = math.inf if timeout_s is None else seconds(timeout_s)
+        deadline_s = anyio.current_time() + limit_s
+
+        async def await_rest() -> JobReport:
+            return await await_job(connection, self._id, max(0, round(deadline_s - anyio.current_time(), 2)))
+
+        return self._checked(await self._once_relayed(await_rest, limit_s))
+
+    async def _once_relayed(self, get: Callable[[], Awaitable[JobReport]], limit_s: float) -> JobReport:
+        """Give a new job up to `limit_s` seconds to leave the outbox."""
+        if not self._id.is_from_outbox:
+            return await get()
+        age_s = time.time() - self._id.offset / 1e6
+        deadline_s = anyio.current_time() + min(limit_s, RELAYED_WITHIN_S - max(0, age_s))
+        delay_s = RELAY_POLL_S
+        while True:
+            try:
+                return await get()
+            except NotFound:
+                left_s = deadline_s - anyio.current_time()
+                if not left_s > 0:
+                    raise NotFound(
+                        f"There is no job {self._id}. It is still in the outbox, or its transaction was rolled "
+                        "back, or it has been forgotten."
+                    ) from None
+            await anyio.sleep(min(delay_s, left_s))
+            delay_s = min(1.5 * delay_s, RELAY_WAIT_S)
 
     async def _change(self, action: Literal["cancel", "retry"], connected: Connected) -> JobInfo:
         await self._get(connected)  # the id may be from a request, and name a job of another task

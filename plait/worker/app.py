@@ -18,6 +18,8 @@ from plait.client.queues.queue import Queue
 from plait.client.runtime.durations import Duration
 from plait.client.settings import plain_settings
 from plait.client.topics.reader import Position
+from plait.outbox.connectors import connector_for
+from plait.outbox.relay import POLL_S
 from plait.tasks.enqueue import Target
 from plait.tasks.link import Link, serving_link
 from plait.tasks.task import AsyncTask, Task
@@ -41,7 +43,7 @@ from plait.worker.options import (
     policy_of,
     queue_settings,
 )
-from plait.worker.registry import POOL_PROCESS_NAME, Registration, Registry
+from plait.worker.registry import POOL_PROCESS_NAME, Registration, Registry, RelayPlan
 from plait.worker.reload import is_reloaded
 from plait.worker.schedule import Schedule
 from plait.worker.service import Service, ServiceSettings, plan_handlers
@@ -226,6 +228,14 @@ class Worker:
             return function
 
         return register
+
+    def relay(self, database: object, *, poll_s: Duration = POLL_S) -> None:
+        """Make this worker also send the rows of a database's outbox; see `plait.outbox`.
+
+        `database` is a SQLAlchemy URL or engine, sync or async, or Django's `connection`. The relay looks for new
+        rows every `poll_s` seconds. Any number of workers can have one. Raises SettingInvalid.
+        """
+        self._registry.relays.append(RelayPlan(connector_for(database), check_seconds("poll_s", poll_s)))
 
     def on_startup(self, function: F) -> F:
         """Call the decorated function once the worker is connected, before it takes messages.

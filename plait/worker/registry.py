@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from plait.client.messages.types import Received
+from plait.outbox.connectors import Connector
 from plait.tasks.task import Task
 from plait.wire.errors import SettingInvalid
 from plait.worker.handler import Handler, name_of
@@ -63,10 +64,16 @@ class Plan:
     is_pooled: bool
 
 
+class RelayPlan(NamedTuple):
+    connector: Connector
+    poll_s: float
+
+
 class Registry:
     def __init__(self) -> None:
         self.registrations: dict[str, Registration] = {}
         """By key."""
+        self.relays: list[RelayPlan] = []
         self.hooks = Hooks()
         self.middleware = Middleware()
         self.rebuild: Callable[[], Registry] | None = None

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 
 from plait.client.client import Client
+from plait.outbox.relay import Relay
 from plait.wire.errors import PlaitError, SettingInvalid
 from plait.worker.executors import Executor, run_here
 from plait.worker.health import Health
@@ -51,7 +52,7 @@ class ServiceSettings:
 
 def plan_handlers(registry: Registry, settings: ServiceSettings) -> list[Plan]:
     """Raises SettingInvalid."""
-    if not registry.registrations:
+    if not registry.registrations and not registry.relays:
         raise SettingInvalid("The worker has no handlers. Add one with @app.task or @app.queue(...).")
     plans = []
     for registration in registry.registrations.values():
@@ -92,8 +93,10 @@ class Service:
         for plan in plans:
             by_source.setdefault(str(plan.registration.source), []).append(plan)
         self._runners = [self._create_runner(around, of_source) for of_source in by_source.values()]
+        self._relays = [Relay(*plan, client) for plan in registry.relays]
         self._awake_s = time.monotonic()
         self._has_started = False
+        self._is_draining = anyio.Event()
         self._failures: list[BaseException] = []
 
     async def run(self) -> None:
@@ -130,6 +133,9 @@ class Service:
             consumer = runner.slots.consumer
             if consumer is None or consumer._attachment is None or not consumer._attachment.confirmed:
                 health.not_ready.append(f"{name} is not consuming {runner.processor.source}")
+        for relay in self._relays:
+            if relay.problem:
+                health.not_ready.append(f"{relay.name} is not working: {relay.problem}")
         return health
 
     def _create_pool(self, plans: list[Plan]) -> Pool | None:
@@ -185,9 +191,14 @@ class Service:
             if self._pool is not None:
                 await stack.enter_async_context(self._pool.running())
             self._has_started = True
-            async with anyio.create_task_group() as tasks:
-                for runner in self._runners:
-                    tasks.start_soon(self._run_runner, runner)
+            async with anyio.create_task_group() as relays:
+                for relay in self._relays:
+                    relays.start_soon(relay.run)
+                async with anyio.create_task_group() as tasks:
+                    for runner in self._runners:
+                        tasks.start_soon(self._run_runner, runner)
+                await self._is_draining.wait()
+                relays.cancel_scope.cancel()
 
     async def _run_runner(self, runner: Runner) -> None:
         try:
@@ -200,6 +211,7 @@ class Service:
             await self._tick()
         running = sum(runner.slots.running for runner in self._runners)
         logger.info("Stopping; waiting for %d running handlers", running)
+        self._is_draining.set()
         for runner in self._runners:
             runner.stop()
         if self._pool is not None:

@@ -21,7 +21,7 @@ from node.state.machine import PartitionState
 from node.structures.ranges import Range
 from plait.wire.batch import Record, iterate_run
 from plait.wire.errors import StorageDamaged
-from plait.wire.headers.jobs import NONCE, TASK, check_value, first_offset
+from plait.wire.headers.jobs import NONCE, OUTBOX_OFFSET_MIN, TASK, check_value, first_offset
 from plait.wire.jobs import NOT_STARTED_MS, FailedAttempt, JobPage, JobReport, Outcome
 
 FAILURES_MAX = 20
@@ -79,9 +79,16 @@ class JobReader:
             candidates += status.copies_of(self._state, offset)
         for candidate in candidates:
             record = await self._read(candidate)
-            if record is not None and check == _check_of(record):
+            if record is not None and check == _check_of(record) and not self._will_be_sent_again(record):
                 return record
         return None
+
+    def _will_be_sent_again(self, record: Record) -> bool:
+        """A job whose relay has aborted its transaction is still in the outbox."""
+        if first_offset(dict(record.headers), self._partition, record.offset) < OUTBOX_OFFSET_MIN:
+            return False
+        ending = status.ending_of(self._state, record.offset, since_ms=0)
+        return ending is not None and ending.kind == Kind.ABORTED
 
     async def page(self, offset: int, limit: int, task: str, wanted_status: str) -> JobPage:
         ranges = status.offsets_with_status(self._state, offset, wanted_status)
@@ -95,6 +102,8 @@ class JobReader:
                 await trio.lowlevel.checkpoint()
             record = await self._read(candidate, read_ahead=True)
             if record is None or task not in ("", _task_of(record)) or await self._has_newer_copy(record):
+                continue
+            if self._will_be_sent_again(record):
                 continue
             report = await self._describe(record, Wanted())
             if report is not None and wanted_status in ("", report.status):

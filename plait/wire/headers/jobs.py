@@ -4,6 +4,9 @@
 
 An id is the job's position and a check value. A restored or recreated queue issues positions again, and the check
 value keeps an old id from naming the new job there.
+
+A job in the outbox needs its id before it has a position. Its offset is the Unix time in microseconds, and its
+partition is written as 0. The relay publishes it as a copy of the job at that offset.
 """
 
 from __future__ import annotations
@@ -29,6 +32,8 @@ ORIGIN = "plait.job"
 TASK_BYTES_MAX = 256
 AFTER_BYTES_MAX = 256 * 1024
 CHECK_BYTES = 8
+OUTBOX_OFFSET_MIN = 10**15
+"""No partition has this many records."""
 
 _NUMBER = "[0-9]{1,18}"
 _POSITION = re.compile(f"([0-9]{{1,9}}):({_NUMBER})")
@@ -45,8 +50,12 @@ class JobId(NamedTuple):
     check: str = ""
     """Empty for a message that is named only by its position."""
 
+    @property
+    def is_from_outbox(self) -> bool:
+        return self.offset >= OUTBOX_OFFSET_MIN
+
     def __str__(self) -> str:
-        position = f"{self.queue}:{self.partition}:{self.offset}"
+        position = f"{self.queue}:{0 if self.is_from_outbox else self.partition}:{self.offset}"
         return f"{position}:{self.check}" if self.check else position
 
     @classmethod

@@ -93,7 +93,7 @@ for handler in deployment.handlers:
         "dead_letter": f"{handler.name}.dead",
     }
     if handler.is_subscription:
-        register = app.subscription(handler.name, "workers", **options)
+        register = app.subscription(handler.name, "workers", ordered=False, **options)  # its jobs share keys
     else:
         register = app.queue(handler.name, **options)
     register(on_loop if handler.runs_in == "loop" else blocking)
