@@ -1,125 +1,144 @@
-"""Starts a broker, the order service and its workers, and shows how they behave. See README.md."""
+"""Runs the application on three nodes, kills parts of it, and checks its books. See README.md."""
 
-import itertools
-import json
 import os
 import signal
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections import defaultdict
 from pathlib import Path
 
 import httpx
+import sqlalchemy
+from processes import WAIT_S, Process, Processes, free_addresses
 
-WAIT_S = 60
-BURST = 40
+import plait.blocking
+
+NODES = 3
+ORDERS = 60
+CENTS = 1_500
 
 
-class Process:
-    """A Python module run in this directory, with its output in a file."""
+class Shop:
+    def __init__(self, processes: Processes, folder: Path) -> None:
+        self._processes = processes
+        self._folder = folder
+        self._engine = sqlalchemy.create_engine(os.environ["DATABASE_URL"])
+        processes.callback(self._engine.dispose)
+        self._service_address, *self._node_addresses = free_addresses(1 + 2 * NODES)
+        os.environ["PLAIT_SERVER"] = ",".join(self._node_addresses[:NODES])
+        http = httpx.Client(base_url=f"http://{self._service_address}", timeout=WAIT_S, trust_env=False)
+        self.http = processes.enter_context(http)
+        self.expected_payments: dict[int, list[int]] = {}
 
-    def __init__(self, log: Path, *arguments: str) -> None:
-        self._log = log
-        with log.open("w") as output:
-            self._process = subprocess.Popen(
-                [sys.executable, "-m", *arguments], cwd=Path(__file__).parent, stdout=output, stderr=output
+    def start_nodes(self) -> list[Process]:
+        clients = self._node_addresses[:NODES]
+        peers = self._node_addresses[NODES:]
+        return [
+            self._processes.start(
+                *("plait", "serve", f"--data={self._folder}/node-{number}"),
+                *(f"--native={clients[number]}", f"--peer={peers[number]}", f"--initial={','.join(peers)}"),
             )
+            for number in range(NODES)
+        ]
 
-    def output(self) -> str:
-        return self._log.read_text()
+    def start_service(self) -> Process:
+        port = self._service_address.partition(":")[2]
+        service = self._processes.start("uvicorn", "service:api", f"--port={port}", "--no-access-log")
+        service.wait_for("Uvicorn running")
+        return service
 
-    def count(self, text: str) -> int:
-        return self.output().count(text)
+    def start_worker(self, name: str) -> Process:
+        return self._processes.start("plait", "worker", f"workers:{name}")
 
-    def wait_until(self, condition: Callable[[], bool]) -> None:
-        deadline_s = time.monotonic() + WAIT_S
-        while not condition():
-            if self._process.poll() is not None or time.monotonic() > deadline_s:
-                sys.exit(f"{self._process.args} stopped or made no progress:\n{self.output()}")
-            time.sleep(0.02)
+    def place_order(self) -> int:
+        order_id: int = self.http.post("/orders", json={"item": "book", "cents": CENTS}).raise_for_status().json()
+        self.expected_payments[order_id] = [CENTS]
+        return order_id
 
-    def wait_for(self, text: str, times: int = 1) -> None:
-        self.wait_until(lambda: self.count(text) >= times)
+    def cancel_order(self, order_id: int) -> None:
+        self.http.delete(f"/orders/{order_id}").raise_for_status()
+        self.expected_payments[order_id].append(-CENTS)
 
-    def stop(self) -> None:
-        self._process.terminate()
-        self._process.wait()
+    def outbox_rows(self) -> int:
+        with self._engine.connect() as connection:
+            return connection.exec_driver_sql("SELECT count(*) FROM plait_outbox").scalar_one()
+
+    def payments(self) -> dict[int, list[int]]:
+        """Return the amounts of this run's orders, in the order in which they were booked."""
+        found = defaultdict(list)
+        with self._engine.connect() as connection:
+            for order_id, cents in connection.exec_driver_sql("SELECT order_id, cents FROM payments ORDER BY id"):
+                if order_id in self.expected_payments:
+                    found[order_id].append(cents)
+        return found
 
 
-def main(stack: ExitStack) -> None:
-    folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="plait-orders-")))
-    logs, order_ids = itertools.count(), itertools.count(1)
+def watch_invoice(shop: Shop, order_id: int, office: Process) -> None:
+    shown = set()
 
-    def start(*arguments: str) -> Process:
-        process = Process(folder / f"{next(logs)}.log", *arguments)
-        stack.callback(process.stop)
-        return process
+    def is_done() -> bool:
+        invoice = shop.http.get(f"/orders/{order_id}/invoice").json()
+        line = invoice.get("file") or invoice.get("progress")
+        if line and line not in shown:
+            shown.add(line)
+            print(f"   {invoice['status']}: {line}")
+        return invoice.get("status") == "done"
 
-    def worker(name: str) -> Process:
-        process = start("plait", "worker", f"workers:{name}")
-        process.wait_for("is consuming")
-        return process
+    office.wait_until(is_done)
 
-    def place_orders(count: int) -> None:
-        for _ in range(count):
-            http.post("/orders", json={"id": next(order_ids), "item": "book"}).raise_for_status()
 
+def is_drained() -> bool:
+    with plait.blocking.connect() as client:
+        return not any(each["backlog_records"] for each in client.topic("orders").subscriptions())
+
+
+def run(shop: Shop) -> None:
+    print("1. The service is killed between a commit and its publish")
+    service = shop.start_service()
+    first = shop.place_order()
+    service.kill()
+    print(f"   order {first} is committed, no broker is running, and the outbox has {shop.outbox_rows()} rows")
+    nodes = shop.start_nodes()
+    office, payment, _, notification = map(shop.start_worker, ("office", "payment", "inventory", "notification"))
+    notification.wait_for(f"order {first} is placed")
+    payment.wait_until(shop.payments)
+    print("   the relay has sent them, and the order is charged")
+
+    print("2. A task reports its progress")
+    shop.start_service()
+    watch_invoice(shop, shop.place_order(), office)
+
+    print(f"3. A worker and a node are killed during {ORDERS} orders, of which every third is cancelled at once")
+    for number in range(ORDERS):
+        order_id = shop.place_order()
+        if number % 3 == 0:
+            shop.cancel_order(order_id)
+        if number == ORDERS // 2:
+            payment.wait_until(lambda: len(shop.payments()) > ORDERS // 10)
+            payment.kill()
+            nodes[0].kill()
+            print(f"   killed the payment worker and a node, with {len(shop.payments())} orders charged")
+    payment = shop.start_worker("payment")
+    payment.wait_until(lambda: not shop.outbox_rows() and is_drained())
+
+    print("4. The books")
+    payments = shop.payments()
+    if payments != shop.expected_payments:
+        sys.exit(f"   expected {shop.expected_payments}, found {payments}")
+    refunds = sum(len(amounts) > 1 for amounts in payments.values())
+    print(f"   all {len(payments)} orders were charged once, and all {refunds} refunds followed their charge")
+
+
+def main() -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that the child processes end too
     for name in [name for name in os.environ if name.startswith("PLAIT_")]:
         del os.environ[name]
-    ready = folder / "ready.json"
-    broker = start(
-        "plait", "serve", "--native", "127.0.0.1:0", "--data", f"{folder}/data", f"--ready-file={ready}"
-    )
-    broker.wait_until(ready.exists)
-    os.environ["PLAIT_SERVER"] = json.loads(ready.read_text())["native"]
-    service = start("uvicorn", "service:api", "--port", "0", "--no-access-log")
-    service.wait_for("(Press CTRL+C")
-    url = service.output().split("running on ")[1].split()[0]
-    http = stack.enter_context(httpx.Client(base_url=url, timeout=WAIT_S, trust_env=False))
-    payment, inventory, notification = worker("payment"), worker("inventory"), worker("notification")
-
-    print("1. Every worker receives every order")
-    place_orders(1)
-    for process, text in (payment, "charged"), (inventory, "reserved"), (notification, "confirmed"):
-        process.wait_for(text)
-        print("  ", *(line for line in process.output().splitlines() if line.startswith(text)))
-
-    print("2. A worker goes down and catches up")
-    inventory.stop()
-    place_orders(5)
-    payment.wait_for("charged", 6)
-    print(f"   inventory is down: {payment.count('charged')} charged, {inventory.count('reserved')} reserved")
-    inventory = worker("inventory")
-    inventory.wait_for("reserved", 5)
-    print(f"   inventory is back and reserved the {inventory.count('reserved')} orders that it missed")
-
-    print("3. A burst is levelled")
-    began_s = time.monotonic()
-    place_orders(BURST)
-    print(f"   the service accepted {BURST} orders in {time.monotonic() - began_s:.1f} s")
-    payment.wait_for("charged", 6 + BURST)
-    print(f"   payment charged them, two at a time, in {time.monotonic() - began_s:.1f} s")
-
-    print("4. A second worker shares the load")
-    second, before = worker("payment"), payment.count("charged")
-    began_s = time.monotonic()
-    place_orders(BURST)
-    second.wait_until(lambda: payment.count("charged") + second.count("charged") >= before + BURST)
-    shares = f"{payment.count('charged') - before} + {second.count('charged')}"
-    print(f"   two payment workers charged {shares} orders in {time.monotonic() - began_s:.1f} s")
-
-    print("5. A full queue pushes back")
-    notification.stop()
-    statuses = [http.post("/invoices", json={"order_id": number}).status_code for number in range(1, 12)]
-    print(f"   notification is down: {statuses.count(202)} invoices accepted, then HTTP {statuses[-1]}")
-    worker("notification").wait_for("invoiced", statuses.count(202))
-    print(f"   notification is back: HTTP {http.post('/invoices', json={'order_id': 11}).status_code}")
+    with tempfile.TemporaryDirectory(prefix="plait-orders-") as folder, Processes(Path(folder)) as processes:
+        os.environ.setdefault("DATABASE_URL", f"sqlite:///{folder}/orders.db")
+        subprocess.run([sys.executable, Path(__file__).with_name("database.py")], check=True)
+        run(Shop(processes, Path(folder)))
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # stop the child processes too
-    with ExitStack() as cleanup:
-        main(cleanup)
+    main()

@@ -1,37 +1,62 @@
-"""The order service. Run it with `uvicorn service:api`."""
+"""The order service. Run it with `uvicorn service:api`. It takes orders also while the broker is down."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from typing import Literal
 
-from fastapi import FastAPI, Request
-from fastapi.responses import JSONResponse
-from models import Invoice, Order
+import sqlalchemy.orm
+from database import Order, Session
+from events import OrderEvent
+from fastapi import FastAPI, HTTPException
+from pydantic import BaseModel, PositiveInt
+from workers import render_invoice
 
 import plait
+from plait import outbox
+
+api = FastAPI()
 
 
-@asynccontextmanager
-async def lifespan(api: FastAPI) -> AsyncIterator[None]:
-    # The client retries a refused publish until its deadline, so keep that short for a web request.
-    async with plait.connect(deadline_s=3) as client:
-        api.state.orders = await client.topic("orders")
-        api.state.invoices = await client.queue("invoices", max_backlog_records=10)
-        yield
+class NewOrder(BaseModel):
+    item: str
+    cents: PositiveInt
 
 
-api = FastAPI(lifespan=lifespan)
+@api.post("/orders", status_code=201)
+def place_order(new: NewOrder) -> int:
+    with Session.begin() as session:
+        order = Order(item=new.item, cents=new.cents)
+        session.add(order)
+        session.flush()  # gives the order its id
+        announce(session, "placed", order)
+        order.invoice_job_id = outbox.enqueue(session, render_invoice.prepare(order.id)).id
+        return order.id
 
 
-@api.post("/orders", status_code=202)
-async def place_order(order: Order) -> None:
-    await api.state.orders.publish(order)  # returns once the event is on disk
+@api.delete("/orders/{order_id}", status_code=204)
+def cancel_order(order_id: int) -> None:
+    with Session.begin() as session:
+        unchanged = (Order.id == order_id, ~Order.is_cancelled)
+        order = session.scalar(
+            sqlalchemy.update(Order).where(*unchanged).values(is_cancelled=True).returning(Order)
+        )
+        if order is None:
+            raise HTTPException(404, "There is no such order, or it is already cancelled.")
+        announce(session, "cancelled", order)
 
 
-@api.post("/invoices", status_code=202)
-async def request_invoice(invoice: Invoice) -> None:
-    await api.state.invoices.publish(invoice)
+@api.get("/orders/{order_id}/invoice")
+def show_invoice(order_id: int) -> dict[str, object]:
+    with Session() as session:
+        order = session.get(Order, order_id)
+    if order is None:
+        raise HTTPException(404, "There is no such order.")
+    job = render_invoice.job(order.invoice_job_id)
+    try:
+        info = job.info()
+    except plait.NotFound:
+        raise HTTPException(404, "The invoice's job is still in the outbox, or ended over a day ago.") from None
+    file = job.result() if info.status == "done" else None
+    return {"status": info.status, "progress": info.progress, "file": file}
 
 
-@api.exception_handler(plait.Overloaded)
-async def too_many_requests(request: Request, error: plait.Overloaded) -> JSONResponse:
-    return JSONResponse({"detail": "Too busy; try again later."}, status_code=429, headers={"Retry-After": "1"})
+def announce(session: sqlalchemy.orm.Session, kind: Literal["placed", "cancelled"], order: Order) -> None:
+    outbox.publish(session, "orders", OrderEvent(kind, order.id, order.item, order.cents), key=str(order.id))

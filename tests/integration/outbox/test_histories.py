@@ -1,4 +1,4 @@
-"""Seeded histories with real processes, in which every part is killed. PLAIT_OUTBOX_HISTORIES sets their number."""
+"""Seeded histories, in which every real process is killed. PLAIT_OUTBOX_HISTORIES sets their number."""
 
 import itertools
 import os

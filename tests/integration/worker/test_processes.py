@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -160,30 +159,6 @@ def test_wrong_target_is_explained(target, code, problem, tmp_path, monkeypatch,
     assert main(["worker", target]) == code
     sys.modules.pop("tasks", None)
     assert problem in capsys.readouterr().err
-
-
-@pytest.mark.verify
-def test_orders_example():
-    finished = subprocess.run(
-        [sys.executable, "examples/orders/demo.py"],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-    )
-    assert finished.returncode == 0, finished.stdout + finished.stderr
-    for line in (
-        "charged order 1\n   reserved book for order 1\n   confirmed order 1",
-        "inventory is down: 6 charged, 1 reserved",
-        "reserved the 5 orders that it missed",
-        "accepted 40 orders",
-        "10 invoices accepted, then HTTP 429",
-        "notification is back: HTTP 202",
-    ):
-        assert line in finished.stdout
-    first, second = map(int, re.search(r"charged (\d+) \+ (\d+) orders", finished.stdout).groups())
-    assert first + second == 40
-    assert min(first, second) > 0
 
 
 def test_log_level_is_applied_or_refused(tmp_path):

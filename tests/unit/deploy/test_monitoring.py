@@ -6,7 +6,9 @@ import subprocess
 
 import pytest
 import yaml
+from prometheus_client import REGISTRY
 
+from plait.outbox import metrics as relay_metrics
 from tests.manual.metrics import PREFIX, all_metrics
 from tests.unit.deploy.monitoring_helpers import FOLDER, PAGE
 
@@ -26,4 +28,7 @@ def test_every_alert_is_tested_and_documented():
 
 @pytest.mark.parametrize("file", [*sorted(FOLDER.iterdir()), PAGE], ids=lambda file: file.name)
 def test_every_metric_exists(file):
-    assert set(re.findall(rf"{PREFIX}(\w+)", file.read_text())) <= {metric.name for metric in all_metrics()}
+    relay_metrics.report("shop", 0, 0)
+    of_clients = {family.name.removeprefix(PREFIX) for family in REGISTRY.collect()}
+    of_nodes = {metric.name for metric in all_metrics()}
+    assert set(re.findall(rf"{PREFIX}(\w+)", file.read_text())) <= of_nodes | of_clients
