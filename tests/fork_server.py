@@ -153,6 +153,9 @@ def _preload() -> None:
         "server.testing",
         "anyio._backends._trio",
         "rich.table",
+        "sqlalchemy.orm",
+        "sqlalchemy.dialects.postgresql",
+        "psycopg",
     ):
         import_module(name)
     for package in PRELOADED:
