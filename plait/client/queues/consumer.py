@@ -80,6 +80,8 @@ RECLAIM_S = 75.0
 
 If its node was lost, the broker keeps the old registration for a minute after its leases end.
 """
+UNCONFIRMED_GAP_S = 2.0
+"""How long a consumer has to attach again if KEEP_LEASES got no answer. Its renewal then shows what it holds."""
 CANCEL_S = 5.0
 """Maximum time that closing a consumer waits for the broker's confirmation."""
 
@@ -408,9 +410,13 @@ class Attachment:
         request = KeepLeases(self.tag, self._last_unsettled())
         gap = self._begin_gap()
 
-        def on_response(reply: Reply) -> None:
-            if not isinstance(reply, Ok) and self._gap is gap and not gap.is_begun_by_broker:
+        def give_up() -> None:
+            if self._gap is gap and not gap.is_begun_by_broker:
                 self._forget_leases()
+
+        def on_response(reply: Reply) -> None:
+            if not isinstance(reply, Ok):
+                self.connection.timers.call_later(UNCONFIRMED_GAP_S if reply.unknown else 0, give_up)
 
         self.connection.post(request, on_response)
         self._detached()
@@ -682,7 +688,7 @@ class Attachment:
                     self.watches.check()
                 if settlement.unawaited:
                     self.tracker.lost_records += sum(last - first + 1 for first, last in settlement.lost)
-        elif self._gap is not None and self._gap.is_begun_by_broker:
+        elif self._gap is not None and (self._gap.is_begun_by_broker or reply.retriable):
             self._gap.waiting.append((settlement, request))
         else:
             # NotFound means that the broker ended this consumer and its notification has not arrived yet.

@@ -6,8 +6,11 @@ import pytest
 import trio
 
 import plait
+from node.broker.consume import attachment
+from plait.client.network import connection
 from plait.client.queues.consumer import Attachment
 from plait.wire.errors import NotLeader
+from replication.runtime.promise import rejected
 from tests.integration.simulated_cluster import simulate
 
 LEASE_S = 6
@@ -181,6 +184,28 @@ def test_client_that_is_redirected_to_a_leader_keeps_its_leases():
             assert await available(world) == []
             assert (client._connection.welcome.node_id, lost) == (2, [])
             await message.ack()
+            assert (await queue.backlog()).records == 0
+
+    simulate(0, scenario)
+
+
+@pytest.mark.parametrize("drain_s", [connection.DRAIN_S, 0.0005], ids=["answered", "answered too late"])
+def test_ack_that_meets_a_redirect_is_sent_again_and_the_other_lease_is_kept(drain_s, monkeypatch):
+    monkeypatch.setattr(connection, "DRAIN_S", drain_s)
+    settle = attachment.Attachment.settle
+
+    def redirect_once(*_):
+        monkeypatch.setattr(attachment.Attachment, "settle", settle)
+        return rejected(NotLeader("the partition is led by node 2", leader=2))
+
+    async def scenario(world):
+        async with working(world, 2, jobs=2) as (client, queue, _, (first, second), lost):
+            monkeypatch.setattr(attachment.Attachment, "settle", redirect_once)
+            await first.ack()
+            await trio.sleep(3)
+            assert client._connection.welcome.node_id == 2
+            assert not any(message is second for message in lost)
+            await second.ack()
             assert (await queue.backlog()).records == 0
 
     simulate(0, scenario)
