@@ -25,15 +25,11 @@ from plait.wire.batch import BatchHeader, as_bytes, header_runs, read_headers, s
 from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import (
     DEDUP,
-    DELAY,
-    DELIVER_AT,
-    EXPIRES_AT,
     GROUP,
     ONCE,
     PREFIX,
     PRIORITY,
     PRIORITY_MAX,
-    TTL,
     Delivery,
     read_delivery,
 )
@@ -285,19 +281,9 @@ def missing_fifo_options(name: str, settings: Settings, runs: Sequence[OptionRun
 
 
 def _queue_only(run: OptionRun) -> list[str]:
-    """Return the headers of the options that only a queue honours. A delay or priority of 0 asks for nothing."""
-    delivery = run.delivery
-    is_set = {
-        DELAY: delivery.delay_ms,
-        DELIVER_AT: delivery.deliver_at_ms,
-        TTL: delivery.ttl_ms is not None,
-        EXPIRES_AT: delivery.expires_at_ms,
-        PRIORITY: delivery.priority,
-        GROUP: delivery.group,
-        UNIQUE: run.job_options.unique,
-        AFTER: run.job_options.after,
-    }
-    return [header for header, value in is_set.items() if value]
+    """Return the headers of the options that only a queue honours."""
+    of_jobs = {UNIQUE: run.job_options.unique, AFTER: run.job_options.after}
+    return [*run.delivery.queue_only(), *(header for header, value in of_jobs.items() if value)]
 
 
 def refusal(runs: Iterable[OptionRun], message: str) -> BadRequest:

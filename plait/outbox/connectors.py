@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 import anyio
 import anyio.to_thread
 
-from plait.outbox.database import Database, check_dialect, is_django, of_django, of_sqlalchemy
+from plait.outbox.database import SQLITE, Database, check_dialect, is_django, of_django, of_sqlalchemy
 from plait.wire.errors import SettingInvalid
 
 T = TypeVar("T")
@@ -61,6 +61,8 @@ def connector_for(database: Any) -> Connector:
             f"A relay takes a URL, an engine or Django's `connection`, got a {type(database).__name__}."
         )
     check_dialect(sync_engine.dialect.name)
+    if sync_engine.dialect.name == SQLITE and sync_engine.url.database in (None, "", ":memory:"):
+        raise SettingInvalid("A relay needs connections of its own, so SQLite must use a file, not memory.")
     is_async = engine is not sync_engine
 
     async def close() -> None:
@@ -79,6 +81,8 @@ def _create_engine(url: Any) -> Any:
 
     try:
         parsed = make_url(url)
+        if parsed.get_backend_name() == "postgres":
+            raise SettingInvalid("SQLAlchemy does not know postgres://. Begin the URL with postgresql+psycopg://.")
         check_dialect(parsed.get_backend_name())
         if not parsed.get_dialect().is_async:
             return create_engine(parsed)

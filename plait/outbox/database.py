@@ -81,7 +81,10 @@ async def call_in_transaction(session: object, call: Callable[[Database], T]) ->
     if isinstance(session, async_scoped_session):
         session = session()
     if not isinstance(session, AsyncSession | AsyncConnection):
-        raise _wrong_kind(session)
+        raise TypeError(
+            f"Expected an AsyncSession or an AsyncConnection, got {type(session).__name__}. For a sync one, call "
+            'the function whose name lacks the "a".'
+        )
     return await session.run_sync(lambda inner: call(in_transaction(inner)))
 
 

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from plait.outbox.database import POSTGRESQL, Database
@@ -129,14 +130,28 @@ def delete(ids: Sequence[int], created_us: Sequence[int], database: Database) ->
     )
 
 
-def hold(ids: Sequence[int], error: str | None, now_ms: int, database: Database) -> None:
+def hold_followers(ids: Sequence[int], now_ms: int, database: Database) -> None:
     _configure(database)
+    _hold(ids, None, now_ms, database)
+
+
+def _hold(ids: Sequence[int], error: str | None, now_ms: int, database: Database) -> None:
     database.execute(
         f"UPDATE plait_outbox SET held_ms = :now_ms, error = :error WHERE id {_among(database, 'ids')}",
         ids=_listed(database, ids),
         error=error,
         now_ms=now_ms,
     )
+
+
+def refuse(errors: Mapping[int, str], now_ms: int, database: Database) -> None:
+    """Hold rows, given by their ids, with their errors."""
+    ids_by_error = defaultdict(list)
+    for row_id, error in errors.items():
+        ids_by_error[error].append(row_id)
+    _configure(database)
+    for error, ids in ids_by_error.items():
+        _hold(ids, error, now_ms, database)
 
 
 def backlog(database: Database) -> Backlog:

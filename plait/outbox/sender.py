@@ -1,7 +1,7 @@
 """Sends the rows of one destination, in one transaction for each turn (turns.py).
 
-A failure holds up only this destination. The sender then takes fewer rows, until they fit or it has found the row
-that Plait refuses. That row is held, and only its key waits for it.
+A failure holds up only this destination. Rows that Plait refuses are held, and only their keys wait for them. If
+the SDK's own checks do not find them, the sender takes fewer and fewer rows, until they fit or one fails alone.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import anyio
 
 from plait.client.client import Client
 from plait.client.messages.types import HeaderPairs, Leased, header_pairs
+from plait.client.publishing.record_rules import RecordRules
 from plait.client.queues.consumer import Consumer
 from plait.client.queues.queue import Queue
 from plait.client.runtime.backoff import JitteredBackoff
@@ -25,7 +26,8 @@ from plait.outbox.connectors import Transactor
 from plait.outbox.rows import Limits, Row
 from plait.outbox.turns import Turn, Turns
 from plait.wire.batch import read_headers
-from plait.wire.errors import BadRequest, BatchInvalid, NotFound, PlaitError, RecordTooLarge, TimedOut
+from plait.wire.errors import BadRequest, BatchInvalid, LeaseLost, NotFound, PlaitError, RecordTooLarge, TimedOut
+from plait.wire.headers.delivery import read_delivery
 from plait.wire.headers.jobs import ORIGIN, TASK, origin_header
 from plait.wire.partitioning import partition_for_key, partitioning_key
 
@@ -36,6 +38,7 @@ TRANSACTION_S = 10
 SHRINK_FACTOR = 8
 GROWTH_FACTOR = 4
 REPEAT_LOG_S = 60
+LOGGED_ROWS_MAX = 10
 _ABOUT_ONE_ROW = (BadRequest, BatchInvalid, RecordTooLarge)
 
 logger = logging.getLogger("plait.outbox")
@@ -76,6 +79,8 @@ class Sender:
                 await message.ack()
             else:
                 return await self._send_next(message)
+        except LeaseLost:
+            logger.info("The turn to send the rows for %r was interrupted, and is taken again", self._name)
         except PlaitError as error:
             self._retry_at_s = anyio.current_time() + self._backoff.next_s()
             self._log_problem(error)
@@ -85,18 +90,21 @@ class Sender:
         destination = self._client._handle_for(await self._client._look_up(self._name))
         taken, followers = await self._transact(partial(rows.take, self._name, self._limits(destination)))
         if followers:
-            await self._transact(partial(rows.hold, followers, None, _now_ms()))
+            await self._transact(partial(rows.hold_followers, followers, _now_ms()))
         if not taken:
             await message.ack()
             return True
         try:
             await self._commit(message, destination, taken)
-        except PlaitError as error:
-            self._rows_max = max(1, len(taken) // SHRINK_FACTOR)
-            if not isinstance(error, _ABOUT_ONE_ROW):
-                raise
-            if len(taken) == 1:
-                await self._refuse(taken[0], error)
+        except _ABOUT_ONE_ROW as error:
+            refused = {taken[0]: error} if len(taken) == 1 else self._invalid_rows(destination, taken)
+            if refused:
+                await self._refuse(refused)
+            else:
+                self._shrink(taken)
+        except PlaitError:
+            self._shrink(taken)
+            raise
         else:
             self._on_sent(taken)
         return False
@@ -125,14 +133,34 @@ class Sender:
             return
         raise TimedOut(f"it has not accepted them within {TRANSACTION_S} s, and may be full or unavailable")
 
-    async def _refuse(self, row: Row, error: PlaitError) -> None:
-        text = error.message.encode(errors="backslashreplace").decode().replace("\0", "")
-        await self._transact(partial(rows.hold, [row.id], text, _now_ms()))
-        if row.error is None:
+    def _shrink(self, failed: list[Row]) -> None:
+        self._rows_max = max(1, len(failed) // SHRINK_FACTOR)
+
+    def _invalid_rows(self, destination: Queue | Topic, taken: list[Row]) -> dict[Row, PlaitError]:
+        welcome = self._client._connection.welcome
+        rules = RecordRules.from_settings(destination.settings, welcome.limits if welcome else {})
+        errors: dict[Row, PlaitError] = {}
+        for row in taken:
+            try:
+                headers, _ = _decoded(row.headers)
+                rules.check(row.value, row.key, headers)
+                if isinstance(destination, Topic):
+                    _check_for_topic(destination.name, headers)
+            except PlaitError as error:
+                errors[row] = error.with_traceback(None)
+        return errors
+
+    async def _refuse(self, errors: dict[Row, PlaitError]) -> None:
+        texts = {row.id: _storable(error.message) for row, error in errors.items()}
+        await self._transact(partial(rows.refuse, texts, _now_ms()))
+        new = [row.id for row in errors if row.error is None]
+        for row_id in new[:LOGGED_ROWS_MAX]:
             logger.error(
                 "%r refuses row %d of plait_outbox, so it is kept, and later rows of its key wait: %s",
-                *(self._name, row.id, text),
+                *(self._name, row_id, texts[row_id]),
             )
+        if len(new) > LOGGED_ROWS_MAX:
+            logger.error("%r refuses %d further rows", self._name, len(new) - LOGGED_ROWS_MAX)
 
     def _on_sent(self, taken: list[Row]) -> None:
         self._rows_max = min(ROWS_MAX, self._rows_max * GROWTH_FACTOR)
@@ -159,6 +187,16 @@ async def _publish(transaction: Transaction, destination: Queue | Topic, row: Ro
         partition = row.created_us % partitions if key is None else partition_for_key(key, partitions)
         headers = (*headers, origin_header(partition, row.created_us))
     await transaction._add(destination, row.value, row.key, headers, row.created_us // 1_000, partition)
+
+
+def _check_for_topic(name: str, headers: HeaderPairs) -> None:
+    delivery = read_delivery(headers)
+    if delivery is not None and (refused := delivery.queue_only()):
+        raise BadRequest(f"{name} is a topic, which cannot honour {', '.join(refused)}: use a queue")
+
+
+def _storable(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode().replace("\0", "")
 
 
 @lru_cache(maxsize=64)

@@ -6,6 +6,8 @@ from sqlalchemy import BLANK_SCHEMA, BigInteger, Column, Index, Integer, LargeBi
 
 
 def add_tables(metadata: MetaData) -> None:
+    if not isinstance(metadata, MetaData):
+        raise TypeError(f"Expected SQLAlchemy's MetaData, such as `Base.metadata`, got {metadata!r:.100}.")
     if "plait_outbox" in metadata.tables:
         return
     is_pending = text("held_ms IS NULL")

@@ -140,7 +140,7 @@ def _row(destination: str, value: bytes | None, key: bytes | None, headers: Head
         raise TypeError(f"Expected the name of a topic or queue, got a {type(destination).__name__}.")
     name = encode_text(destination, "the name")
     if not 0 < len(name) <= NAME_BYTES_MAX or b"\0" in name:
-        raise NameInvalid(f"A topic's or queue's name has 1 to {NAME_BYTES_MAX} bytes, got {destination!r:.300}.")
+        raise NameInvalid(f"A name has 1 to {NAME_BYTES_MAX} bytes and no NUL, got {destination!r:.300}.")
     ordered_by = dict(headers).get(GROUP, key)
     key_hash = None
     if ordered_by is not None:

@@ -63,6 +63,18 @@ class Delivery(NamedTuple):
         read_delivery(headers)
         return headers
 
+    def queue_only(self) -> list[str]:
+        """Return the headers of the options that a topic refuses. A delay or priority of 0 asks for nothing."""
+        is_set = {
+            DELAY: self.delay_ms,
+            DELIVER_AT: self.deliver_at_ms,
+            TTL: self.ttl_ms is not None,
+            EXPIRES_AT: self.expires_at_ms,
+            PRIORITY: self.priority,
+            GROUP: self.group,
+        }
+        return [header for header, value in is_set.items() if value]
+
 
 def read_delivery(headers: Iterable[tuple[str, Buffer | None]]) -> Delivery | None:
     """Parse delivery options from headers, or return None if there are none.

@@ -151,6 +151,34 @@ def test_a_refused_row_is_kept_and_reported_and_holds_up_only_its_key(engine, cl
     until(lambda: gauge(engine, "refused_rows") == gauge(engine, "oldest_row_age_seconds") == 0)
 
 
+def test_many_refused_rows_cost_one_failed_transaction(engine, client, start_relay, monkeypatch):
+    client.topic("orders", max_record_bytes=1_000)
+    with engine.begin() as connection:
+        for number in range(50):
+            outbox.publish(connection, "orders", "delayed", key=f"a{number}", delay_s=60)
+            outbox.publish(connection, "orders", "x" * (2_000 + number), key=f"b{number}")
+            outbox.publish(connection, "orders", str(number), key="good")
+    commit, sizes = sender.Sender._commit, []
+    monkeypatch.setattr(sender.Sender, "_commit", lambda *given: sizes.append(len(given[-1])) or commit(*given))
+    monkeypatch.setattr(rows, "release", lambda database: None)
+    start_relay()
+    assert stored(client, engine, left=100) == [str(number) for number in range(50)]
+    assert sizes == [150, 50]
+    assert query(engine, "SELECT count(error) FROM plait_outbox") == [(100,)]
+
+
+@SQLITE
+def test_a_row_that_only_the_broker_refuses_is_found(engine, client, start_relay):
+    jobs = client.queue("jobs", max_priority=0)
+    publish(engine, *["before"] * 20, to="jobs", key=None)
+    publish(engine, "urgent", to="jobs", key=None, priority=3)
+    publish(engine, *["after"] * 20, to="jobs", key=None)
+    start_relay()
+    until(lambda: count(engine) == 1)
+    assert jobs.backlog().records == 40
+    assert query(engine, "SELECT id FROM plait_outbox WHERE error LIKE '%max_priority%'") == [(21,)]
+
+
 @SQLITE
 def test_deleting_a_refused_row_releases_its_key(engine, client, start_relay):
     client.topic("orders")

@@ -7,6 +7,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import anyio
 import pytest
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -130,7 +131,11 @@ def test_mistakes_are_refused_and_store_nothing(engine):
     for not_a_session in (engine, sessionmaker(engine), None):
         with pytest.raises(TypeError, match="Expected the session or connection"):
             outbox.publish(not_a_session, "orders", "x")
+    with pytest.raises(TypeError, match=r"Base\.metadata"):
+        outbox.define_tables(engine)
     with engine.begin() as connection:
+        with pytest.raises(TypeError, match="Expected an AsyncSession"):
+            anyio.run(outbox.apublish, connection, "orders", "x")
         with pytest.raises(plait.NameInvalid):
             outbox.publish(connection, "", "x")
         with pytest.raises(TypeError, match="unknown delivery option 'delay'"):
@@ -157,6 +162,8 @@ def test_a_connection_without_transactions_is_refused(engine, url):
     [
         ("mysql+pymysql://shop:secret@127.0.0.1/shop", "not with MySQL or MariaDB"),
         ("mariadb://shop:secret@127.0.0.1/shop", "not with MariaDB"),
+        ("postgres://shop:secret@127.0.0.1/shop", "Begin the URL with postgresql"),
+        ("sqlite://", "must use a file"),
         ("shop:secret@127.0.0.1", "URL is invalid"),
         ("postgresql+pg8000://shop:secret@127.0.0.1/shop", "driver is missing"),
     ],
