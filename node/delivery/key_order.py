@@ -9,7 +9,7 @@ selected for a lease.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import lru_cache
 
 from node.delivery.attributes import Ordering
@@ -22,12 +22,19 @@ KeyRun = tuple[int, int, int]
 """(first offset, last offset, hash of the key) of consecutive records."""
 
 
-def group_by_key(window: InflightWindow, runs: Iterable[KeyRun]) -> None:
+def group_by_key(window: InflightWindow, runs: Sequence[KeyRun]) -> None:
     """Add sorted records from `filtered_until` on to their groups, unless they are in one or have ended."""
+    if not runs:
+        return
     attributes = window.own_attributes()
+    untouched_from = window.end
+    _, highest, _ = runs[-1]
+    window.track_through(highest)
     for first, last, key in runs:
         ordering = _ordering_of(key)
-        window.track_through(last)
+        if first >= untouched_from:
+            attributes.add_ordering(first, last, ordering)
+            continue
         for low, high, state in window.runs(first, last):
             if state.kind == DEAD_LETTER_PENDING:
                 continue

@@ -405,7 +405,8 @@ class Dispatcher:
         """Return the attached consumer that holds a replicated lease, if `anticipate_ack` may be used for it.
 
         Returns None while there are message groups. An ack may then unblock a more urgent record, so the next
-        record must be chosen only after the ack is applied.
+        record must be chosen only after the ack is applied. The keys of an ordered subscription have no order
+        among them, though, unless the consumer takes one record at a time.
         """
         pool = self._pools.get(subscription)
         if pool is None:
@@ -414,9 +415,11 @@ class Dispatcher:
         lease = window.leases.by_id.get(lease_id)
         if lease is None:
             return None
-        if window.attributes.records and len(window.attributes.groups):  # there are message groups
-            return None
-        return pool.consumers.get(lease.consumer) if is_connection(lease.consumer) else None
+        consumer = pool.consumers.get(lease.consumer) if is_connection(lease.consumer) else None
+        if consumer is not None and window.attributes.records and len(window.attributes.groups):
+            may_take_other_keys = pool.shared.rules.ordered and consumer.prefetch > 1 and window.ready.count > 0
+            return consumer if may_take_other_keys else None
+        return consumer
 
     def anticipate_ack(self, consumer: Consumer, items: Sequence[LeaseItem], waiter: Waiter) -> Waiter:
         """Free a consumer's credit while its ACK is in flight, and return the waiter for that command.

@@ -20,6 +20,7 @@ from tests.integration.outbox.databases import with_tables
 from tests.postgres import Postgres
 
 ROUNDS, COMMITS, RECORDS, KEYS, SLOTS, CHUNK = 5, 500, 10_000, 1_000, 10, 10_000
+HANDLED_PER_S_MAX = 10_000
 EVENT = b"x" * 100
 COPY_ROWS = """
 INSERT INTO plait_outbox (created_us, destination, key, value, headers, key_hash)
@@ -135,8 +136,8 @@ def handling_rate(topic):
     topic.publish_many([plait.Message(EVENT, key=str(random.randrange(KEYS))) for _ in range(RECORDS)])
     began_s = time.perf_counter()
     topic.change_subscription("work", paused=False)
-    while topic.subscriptions()[0]["backlog_records"]:
-        time.sleep(0.02)
+    while left := topic.subscriptions()[0]["backlog_records"]:
+        time.sleep(left / HANDLED_PER_S_MAX)  # asking often would slow the broker
     return RECORDS / (time.perf_counter() - began_s)
 
 

@@ -162,7 +162,7 @@ def apply_filter(
         # subscription of the same name may have taken them, so drop leased ones too.
         subscription.shared.drop(log_time_ms, first=low, last=high, leased=True)
     if keys:
-        key_order.group_by_key(subscription.shared.window, _visible(state, keys))
+        key_order.group_by_key(subscription.shared.window, list(_visible(state, keys)))
     subscription.shared.window.advance_filter(end)
     return True
 

@@ -187,3 +187,16 @@ async def test_a_blocked_key_holds_up_others_only_at_a_limit_that_is_reported(pl
             await anyio.sleep(1)
             assert not consumer.take_ready(1)
             assert "wait behind others of their key" in str(await topic.subscriptions())
+
+
+async def test_one_slot_keeps_the_order_of_the_whole_partition(client):
+    app, seen = plait.Worker(), []
+
+    @app.subscription("orders", "billing")
+    async def handle(number: int):
+        seen.append(number)
+
+    await (await client.topic("orders")).publish_many(events(*((str(each // 2), str(each)) for each in range(20))))
+    async with serving(app, client):
+        await until(lambda: len(seen) == 20)
+    assert seen == list(range(20))
