@@ -28,6 +28,7 @@ CONFIG_VARIABLE = VARIABLE_PREFIX + "CONFIG"
 VARIABLES_OF_OTHERS = frozenset(
     {"CONFIG", "SERVER", "NAMESPACE", "PROFILE", "COMPILE", "TLS_CA", "TLS_CLIENT_CERT", "TLS_CLIENT_KEY"}
     | {"USER", "PASSWORD", "PASSWORD_FILE", "TOKEN", "TOKEN_FILE", "CONTEXT", "MIRROR_URL", "MIRROR_GATEWAY"}
+    | {"OUTBOX_URL"}
 )
 """PLAIT_* variables that are valid but are not broker settings."""
 SERVICE_LINK = re.compile(

@@ -97,8 +97,9 @@ class Sender:
         try:
             await self._commit(message, destination, taken)
         except _ABOUT_ONE_ROW as error:
-            refused = {taken[0]: error} if len(taken) == 1 else self._invalid_rows(destination, taken)
-            if refused:
+            if len(taken) == 1:
+                await self._refuse({taken[0]: error})
+            elif refused := self._invalid_rows(destination, taken):
                 await self._refuse(refused)
             else:
                 self._shrink(taken)

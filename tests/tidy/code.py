@@ -82,6 +82,7 @@ FUNCTION_LINES_MAX = 70
 CALLED_BY_LIBRARIES = (
     "on_message_begin on_url on_header on_headers_complete on_message_complete",  # httptools
     "get_buffer buffer_updated pause_writing resume_writing",  # asyncio
+    "OutboxConfig",  # Django
     "add_arguments create_module pytest_configure task_scheduled",  # Django, importlib, pytest, trio
 )
 

@@ -257,7 +257,10 @@ class SessionSubscriptions(GuardedService):
 
     def change(self, topic: str, name: str, settings: dict[str, Any]) -> Promise[SubscriptionInfo]:
         guard = self._guard
-        key, name = self.configure_keys(topic, name, "alter_configs")
+        if settings == {"ordered": True} and self._may_begin_order(topic, name):
+            key, name = self._moved_keys(topic, name)
+        else:
+            key, name = self.configure_keys(topic, name, "alter_configs")
         settings = guard.names.qualify_settings(settings)
         _require_dead_letter(guard, key, settings)
         was = _old_values(self._settings_of(key, name), settings)
@@ -265,6 +268,13 @@ class SessionSubscriptions(GuardedService):
             "change subscription", key, subscription=name, settings=_logged(settings), was=was
         ) as audited:
             return audited.follow(guard.localized(self._broker.subscriptions.change(key, name, settings)))
+
+    def _may_begin_order(self, topic: str, name: str) -> bool:
+        """A worker that may only read turns the order on, unless somebody has decided that."""
+        names = self._guard.names
+        key = names.qualify(topic)
+        settings = self._settings_of(key, names.qualify(name))
+        return settings is not None and settings.ordered is None and self._guard.may(key, "read")
 
     def unsubscribe(self, topic: str, name: str, shared: bool, unmoved: Unmoved = "refuse") -> Promise[None]:
         key, name = self.configure_keys(topic, name, "delete")

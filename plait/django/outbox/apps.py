@@ -1,3 +1,5 @@
+"""Names the app, since its default label would be "outbox"."""
+
 from django.apps import AppConfig
 
 

@@ -26,7 +26,7 @@ class OutboxRow(models.Model):  # type: ignore[misc]  # Django has no annotation
         )
 
 
-class OutboxName(models.Model):  # type: ignore[misc]
+class OutboxName(models.Model):  # type: ignore[misc]  # Django has no annotations
     id = models.IntegerField(primary_key=True)
     name = models.TextField()
 
@@ -34,7 +34,7 @@ class OutboxName(models.Model):  # type: ignore[misc]
         db_table = "plait_outbox_name"
 
 
-class InboxRow(models.Model):  # type: ignore[misc]
+class InboxRow(models.Model):  # type: ignore[misc]  # Django has no annotations
     id = models.TextField(primary_key=True)
     expires_ms = models.BigIntegerField()
 

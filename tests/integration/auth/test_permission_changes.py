@@ -185,3 +185,16 @@ async def test_a_read_only_worker_causes_no_refusal_and_others_restore_the_dead_
         await site.admin.delete("dead")
         await source.declare(site.admin)
         assert "dead" in await names(site.admin)
+
+
+@secured
+async def test_a_reader_may_turn_the_order_on_but_not_overrule_an_operator(site):
+    events = await site.admin.topic("events")
+    await events.create_subscription("billing")
+    own = await (await site.user("worker", read=["events"])).topic("events")
+    assert (await own.change_subscription("billing", ordered=True))["settings"]["ordered"] is True
+    with denied(match="configure"):
+        await own.change_subscription("billing", ordered=False)
+    await events.change_subscription("billing", ordered=False)
+    with denied(match="configure"):
+        await own.change_subscription("billing", ordered=True)

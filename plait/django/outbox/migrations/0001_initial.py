@@ -1,3 +1,5 @@
+"""Creates the tables of the outbox and the inbox."""
+
 from django.db import migrations, models
 
 
