@@ -24,6 +24,7 @@ def test_prefetch_limits_deliveries_until_they_are_acknowledged(channel):
     assert [(method.delivery_tag, method.routing_key) for method, _, _ in inbox.got[:2]] == [(1, "q"), (2, "q")]
 
 
+@pytest.mark.verify
 def test_a_consumer_without_a_prefetch_limit_gets_all_of_a_classic_queue_before_it_acks(channel):
     fill(channel, 4_500)
     assert Inbox(channel).wait(4_500) == list(range(4_500))
@@ -141,6 +142,7 @@ def test_an_unknown_delivery_tag_closes_the_channel(connection, channel, tag, mu
     assert drain(connection.channel()) == [(1, True)]
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("closed", [ChannelClosedByBroker, ConnectionClosedByBroker])
 def test_messages_are_requeued_before_the_client_gets_an_error(broker, channel, closed):
     for _ in range(20):

@@ -163,6 +163,7 @@ def test_deleting_a_queue_right_after_a_reject_keeps_the_dead_letters(channel):
     assert channel.queue_declare("failed", passive=True).method.message_count == count
 
 
+@pytest.mark.verify
 def test_blocked_dead_letters_prevent_only_a_conditional_deletion(channel):
     at_least_once = {"queue_type": "quorum", "overflow": "reject-publish", "dead_letter_strategy": "at-least-once"}
     declare(channel, "jobs", "missing", **at_least_once)

@@ -157,6 +157,7 @@ def test_a_refused_deletion_deletes_nothing(api, client):
     api(200, "GET queues/$/q", None, {"messages": 1})
 
 
+@pytest.mark.verify
 def test_the_default_queue_type_and_limits_apply_and_survive_a_backup(api, cli, tmp_path):
     other = host(api, f"{api.vhost}/eu")
     other(201, "PUT vhosts/$")

@@ -146,6 +146,7 @@ def test_transaction_delays_publishes_and_acks(connection, channel):
     assert connection.channel().basic_get("q")[0] is None
 
 
+@pytest.mark.verify
 def test_full_disk_blocks_the_connection_and_loses_nothing(tmp_path):
     with running_broker(tmp_path) as broker, broker.native() as admin, RawClient(broker).open() as client:
         queue = admin.queue("q")

@@ -70,6 +70,7 @@ def test_full_queue_fails_a_transaction(channel):
         channel.tx_commit()
 
 
+@pytest.mark.verify
 def test_copies_wait_in_order_for_disk_space(tmp_path):
     with running_broker(tmp_path) as broker, broker.native() as admin, broker.connect() as connection:
         fanout(channel := connection.channel(), first={}, second={})

@@ -58,6 +58,7 @@ def test_every_route_reaches_a_new_queue(broker, connection, other, route):
         assert owner.receive(3) == [b"1", b"2", b"3"]
 
 
+@pytest.mark.verify
 def test_a_consumer_that_does_not_read_loses_nothing(connection, other):
     owner, bodies = Owner(connection), [b"%d" % number + bytes(100_000) for number in range(300)]
     publish(other.connection.channel(), owner.name, *bodies)

@@ -27,6 +27,7 @@ ISSUER = {
 }
 
 
+@pytest.mark.verify
 def test_each_change_and_refusal_says_who_what_and_from_where(tmp_path):
     with running_site(tmp_path) as site:
         site.admin.topic("events")
@@ -103,6 +104,7 @@ def test_open_port_is_reported_at_startup(console, host, login_required, ports):
     assert all(("administrator" in each["why"]) == (console != "view") for each in logged)
 
 
+@pytest.mark.verify
 def test_log_has_the_holder_values_outcomes_and_reads_at_any_level(tmp_path):
     def entry(event, action):
         return [found for found in site.events(f"administrative {event}") if found["action"] == action][-1]

@@ -191,6 +191,7 @@ def test_user_changes_its_own_password_and_stays_connected(broker, admin):
     assert log_in(broker, user="kim", password=f"{SECRET}-3") == "kim"
 
 
+@pytest.mark.verify
 def test_user_commands(broker):
     assert cli(broker, "user", "create", "lee", stdin=f"{SECRET}\n") == (0, "created user lee\n")
     code, output = cli(broker, "user", "create", "lee", "--password-file", "-", stdin=SECRET)

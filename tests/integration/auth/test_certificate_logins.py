@@ -46,6 +46,7 @@ def logins(site, authority, name):
     return works
 
 
+@pytest.mark.verify
 def test_certificate_selects_an_existing_user(tmp_path):
     with secured(tmp_path, authority := Authority(tmp_path, "ca"), "--tls-client-user", "common-name") as site:
         site.admin.put_user("shop", tags=[])
@@ -56,6 +57,7 @@ def test_certificate_selects_an_existing_user(tmp_path):
         assert refused == {"kafka", "amqp", "redis", "native"}
 
 
+@pytest.mark.verify
 def test_certificates_name_no_user_by_default(tmp_path):
     with secured(tmp_path, authority := Authority(tmp_path, "ca")) as site:
         assert logins(site, authority, "admin") == []

@@ -136,6 +136,7 @@ async def test_a_user_at_its_limit_is_told_and_keeps_its_groups(site):
         await billing.seek_subscription("first", "end")
 
 
+@pytest.mark.verify
 @secured
 async def test_only_the_names_of_groups_that_do_not_exist_are_freed(site):
     await site.admin.create_user("billing", "password")

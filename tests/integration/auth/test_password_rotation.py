@@ -67,6 +67,7 @@ def test_other_brokers_apis_leave_connections_alone(site, set_password):
     assert is_valid(site, user, "new")
 
 
+@pytest.mark.verify
 def test_old_password_stays_valid_for_the_stated_time(site):
     set_through_kafka(site, user := site.user(), "old")
     old = site.amqp(user, "old")

@@ -43,6 +43,7 @@ def assert_refuses_strangers(folder, node):
         new_node(folder / "guesser", "--join", node.peer, *guess).start()
 
 
+@pytest.mark.verify
 def test_a_single_node_admits_only_a_node_with_the_secret_that_it_has_made(tmp_path):
     with new_node(tmp_path / "first", *password_flags(tmp_path)) as first:
         assert_refuses_strangers(tmp_path, first)
@@ -57,6 +58,7 @@ def test_a_single_node_admits_only_a_node_with_the_secret_that_it_has_made(tmp_p
     assert first.secret_file.read_text().strip() not in first.log.read_text()
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("shards", ["1", pytest.param("2", marks=pytest.mark.verify)])
 def test_logins_that_are_only_in_the_catalogue_guard_the_port_too(tmp_path, shards):
     node = new_node(tmp_path / "node", "--shards", shards)
@@ -75,6 +77,7 @@ def test_logins_that_are_only_in_the_catalogue_guard_the_port_too(tmp_path, shar
             assert client.queue("jobs", partitions=2).publish("job").offset == 0
 
 
+@pytest.mark.verify
 def test_nodes_without_logins_need_no_secret_and_cannot_turn_logins_on(tmp_path):
     first = new_node(tmp_path / "first")
     second = new_node(tmp_path / "second", "--join", first.peer)
@@ -98,6 +101,7 @@ def test_the_public_secret_of_docker_compose_does_not_count(tmp_path):
         new_node(tmp_path, *flags).start()
 
 
+@pytest.mark.verify
 def test_a_directory_that_has_lost_its_logins_does_not_start_without_them(tmp_path):
     with new_node(tmp_path / "old", *password_flags(tmp_path)) as old:
         pass

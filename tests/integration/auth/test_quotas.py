@@ -36,6 +36,7 @@ async def publish(to, count):
         await to.publish(b"%04d" % number + KB)
 
 
+@pytest.mark.verify
 @secured
 async def test_a_publish_rate_slows_only_its_user_and_keeps_the_order(site):
     alice, bob = await site.user("alice", **ALL), await site.user("bob", **ALL)
@@ -84,6 +85,7 @@ async def test_a_namespace_rate_is_shared_and_covers_qualified_names(site):
     assert await seconds(publish(await site.admin.topic("t"), 100)) < 3
 
 
+@pytest.mark.verify
 @secured
 async def test_a_consume_rate_slows_readers_and_consumers(site):
     alice = await site.user("alice", **ALL)

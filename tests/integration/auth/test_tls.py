@@ -140,6 +140,7 @@ def test_required_client_certificate(tmp_path, ca, broker):
         assert names([strict.address(), broker.address()], tls_ca=ca.file, namespace="empty") == []
 
 
+@pytest.mark.verify
 def test_reload_replaces_an_expired_certificate_and_survives_bad_files(tmp_path, ca):
     link = tmp_path / "current.pem"
 

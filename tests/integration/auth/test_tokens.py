@@ -45,6 +45,7 @@ def logged_in_as(site, token):
         return client.user
 
 
+@pytest.mark.verify
 def test_token_works_in_every_protocol(site, tmp_path):
     token = token_of(user := site.user(), padding="x" * 10_000)
     assert logged_in_as(site, token) == user
@@ -91,6 +92,7 @@ def test_bad_tokens_are_refused_and_logged_without_the_token(site):
     site.amqp(user, token_of(user)).close()
 
 
+@pytest.mark.verify
 def test_connections_end_at_expiry_unless_they_renew(site):
     idle, busy, errors = site.user(), site.user(), []
     lifetime_s = 5
@@ -238,6 +240,7 @@ def test_scope_of_an_existing_issuer_is_split_only_on_request(site):
     site.admin.remove_issuer("pool")
 
 
+@pytest.mark.verify
 def test_backup_restores_token_logins(site, tmp_path):
     user = site.user()
     assert cli(site, "backup", str(tmp_path / "backup"))[0] == 0
@@ -246,6 +249,7 @@ def test_backup_restores_token_logins(site, tmp_path):
         assert logged_in_as(restored, token_of(user)) == user
 
 
+@pytest.mark.verify
 def test_issuer_commands_explain_mistakes_and_read_back(site, tmp_path):
     add = "issuer", "add", "second", "--url", "https://second.example", "--audience", AUDIENCE
     keys = "--keys", str(tmp_path / "keys.json")

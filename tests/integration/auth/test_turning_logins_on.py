@@ -13,6 +13,7 @@ from tests.integration.clusters import free_port
 from tests.integration.kafka.broker import running_broker
 
 
+@pytest.mark.verify
 def test_consumers_lose_only_their_connection(tmp_path):
     peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     amqp = f"127.0.0.1:{free_port()}"

@@ -93,6 +93,7 @@ def wait_for_checkpoint(client):
     wait_until(lambda: archive_of(client)["checkpoint"] > before + 1)
 
 
+@pytest.mark.verify
 def test_a_checkpoint_that_expires_during_a_restore_is_not_called_damage(
     client, write, restore, tmp_path, monkeypatch
 ):
@@ -109,6 +110,7 @@ def test_a_checkpoint_that_expires_during_a_restore_is_not_called_damage(
     assert values(client, "copy") == [b"one"]
 
 
+@pytest.mark.verify
 def test_purge_is_undone_and_nothing_is_overwritten(client, write, restore, cli, url, monkeypatch):
     exchange, queue = client.exchange("in", "fanout"), client.queue("jobs")
     exchange.bind("jobs")
@@ -196,6 +198,7 @@ def test_one_queue_comes_from_format_1(source, client, cli):
     assert done["expiry_paused"] == [each.name for each in client.list()] == ["old"]
 
 
+@pytest.mark.verify
 def test_nothing_expires_until_the_operator_says_so(tmp_path, source, client, write, cli, url):
     client.queue("ttl").publish(b"x", ttl_s=600)
     client.queue("aged", max_age_ms=600_000).publish(b"x")
@@ -227,6 +230,7 @@ def move_clock(node, seconds):
     Api(node.ready["http"]).post("testing/time", ms=seconds * 1_000)
 
 
+@pytest.mark.verify
 def test_damage_is_named_and_mended(tmp_path, client, write, restore, cli, url):
     client.queue("jobs").publish(value := os.urandom(100_000))
     write()
@@ -310,6 +314,7 @@ def test_second_writer_fences_the_first(source, client, cli, url):
     assert url not in cli("cluster", "status", server=source)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.verify)])
 def test_standby_follows_changes_and_is_promoted(tmp_path, cli, url, monkeypatch, nodes):
     with running_nodes(tmp_path / "old", nodes) as old, running_nodes(tmp_path / "new", nodes) as new:
@@ -357,6 +362,7 @@ def is_archiver_idle(node):
     return archiver_busy_s(node.ready["http"]) == before_s
 
 
+@pytest.mark.verify
 def test_broker_archives_itself_despite_logins_and_failures(tmp_path, cli, url, key):
     flags = "--archive", url, "--archive-interval", "1s", "--archive-key-file", str(key)
     (tmp_path / "an archive").touch()

@@ -19,6 +19,7 @@ from tests.integration.backup.scenario import running_nodes
 PASSWORD = "the-new-admin-password"
 
 
+@pytest.mark.verify
 def test_format_1_is_restored_after_an_interruption(tmp_path, cli, monkeypatch):
     def fail():
         raise StorageFull("a node's disk is full")
@@ -44,6 +45,7 @@ def test_format_1_is_restored_after_an_interruption(tmp_path, cli, monkeypatch):
         scenario.check_users(node)
 
 
+@pytest.mark.verify
 def test_restore_keeps_the_administrators_password(tmp_path, cli):
     with running_nodes(tmp_path / "new", 1) as cluster:
         (node,) = cluster.nodes

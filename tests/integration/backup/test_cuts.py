@@ -102,6 +102,7 @@ def test_unavailable_partition_keeps_its_last_state_only_if_that_is_allowed():
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 def test_cuts_are_whole_while_queues_come_and_go():
     async def scenario(world):
         async def hand_on():

@@ -37,6 +37,7 @@ def source(tmp_path_factory):
         yield cluster
 
 
+@pytest.mark.verify
 def test_record_limit_is_checked_before_writing(tmp_path, cli, source):
     with source.native() as client:
         client.queue("large").publish(os.urandom(12 << 20))
@@ -61,6 +62,7 @@ def test_record_limit_is_checked_before_writing(tmp_path, cli, source):
             assert [len(each.value) for each in client.queue("large").receive()] == [12 << 20]
 
 
+@pytest.mark.verify
 def test_early_clients_cannot_wreck_a_restore(tmp_path, cli, source, monkeypatch):
     cli("backup", tmp_path / "copy", server=source)
     with running_nodes(tmp_path / "new", 1) as cluster, cluster.native() as client:

@@ -35,6 +35,7 @@ async def assert_refused(site, objects, reason, is_node=True):
     assert dict(objects) == before
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_older_catalogue_is_refused_until_it_takes_over(plait_broker):
     catalogue = plait_broker.node.metadata.catalogue
@@ -69,6 +70,7 @@ async def test_empty_mount_point_gets_nothing(plait_broker):
         assert (await site.write()).checkpoint.series == 1
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_same_url_for_another_place_gets_all_tiered_records(plait_broker):
     async with tiered(plait_broker) as (client, site, _, texts):
@@ -80,6 +82,7 @@ async def test_same_url_for_another_place_gets_all_tiered_records(plait_broker):
         assert (await site.write()).checkpoint.number == 2
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_moved_archive_continues_only_when_it_is_complete(plait_broker):
     async with tiered(plait_broker) as (client, site, topic, texts):
@@ -139,6 +142,7 @@ async def test_old_url_is_not_late_after_a_move(plait_broker):
         assert new["checkpoint"] == 2
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_take_over_warns_of_tiered_records_that_are_gone(plait_broker):
     async with tiered(plait_broker) as (client, site, topic, _):
@@ -161,6 +165,7 @@ async def test_take_over_warns_of_tiered_records_that_are_gone(plait_broker):
         assert await read(topic) == ["after the gap"]
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("copied", ["checkpoints", "nothing"])
 @in_virtual_time
 async def test_new_url_without_the_tiered_records_is_refused(plait_broker, copied):
@@ -171,6 +176,7 @@ async def test_new_url_without_the_tiered_records_is_refused(plait_broker, copie
         await assert_refused(site, unfinished, "lacks the tiered records of 'test.log'")
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_hold_keeps_tiered_records_only_while_it_is_renewed(plait_broker):
     async with tiered(plait_broker) as (client, site, _, _):
@@ -210,6 +216,7 @@ async def test_move_continues_after_both_places_stored_the_same_number(plait_bro
         assert (await new.choose()).number == 3
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_busy_other_history_is_not_taken_for_a_second_archiver(plait_broker):
     catalogue = plait_broker.node.metadata.catalogue

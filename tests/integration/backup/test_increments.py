@@ -14,6 +14,7 @@ from tests.integration.virtual_time import in_virtual_time
 from tests.sim.cluster.gateways.archives import restored_values
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_only_new_messages_are_uploaded_and_consumed_ones_expire(plait_broker):
     async with plait_broker.connect() as client:
@@ -32,6 +33,7 @@ async def test_only_new_messages_are_uploaded_and_consumed_ones_expire(plait_bro
         assert sum(map(len, site.objects.values())) < 20_000
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_messages_between_acknowledged_ones_are_kept(plait_broker):
     async with plait_broker.connect() as client:
@@ -45,6 +47,7 @@ async def test_messages_between_acknowledged_ones_are_kept(plait_broker):
             assert await restored_values(await site.write(2), "test.jobs") == [e.value.decode() for e in waiting]
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_index_of_a_slow_topic_stays_small(plait_broker):
     async with plait_broker.connect() as client:
@@ -56,6 +59,7 @@ async def test_index_of_a_slow_topic_stays_small(plait_broker):
         assert await restored_values(backup, "test.log") == texts
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_full_store_keeps_the_last_checkpoint(plait_broker):
     def refuse(name, data):

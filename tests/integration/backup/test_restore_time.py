@@ -27,6 +27,7 @@ async def write_history(sites, count=3, pause_s=10):
     return [checkpoint.time_ms for checkpoint in sites.checkpoints.values()]
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_doubtful_times_are_refused_and_leave_the_cluster_usable(plait_broker):
     async with two_sites(plait_broker) as sites:

@@ -261,6 +261,7 @@ async def test_consumed_messages_are_freed_even_if_the_archive_keeps_them(plait_
         assert len(await sites.texts("jobs")) == 3
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_compacted_records_are_freed(plait_broker):
     async with two_sites(plait_broker) as sites:
@@ -297,6 +298,7 @@ async def test_promotion_warns_of_tiered_records_that_the_nodes_can_no_longer_re
         assert "check the nodes' --archive" in sites.warnings[0]
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(40), [0]))
 @in_virtual_time
 async def test_promotion_gives_one_checkpoint_after_any_order_of_objects_and_failures(plait_broker, seed):

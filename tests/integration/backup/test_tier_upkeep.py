@@ -43,6 +43,7 @@ async def settled_bytes(site):
     return sum(map(len, site.objects.values()))
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_records_stay_on_the_node_until_their_copy_is_verified(plait_broker):
     async with tiered(plait_broker) as (client, site, topic, texts):
@@ -58,6 +59,7 @@ async def test_records_stay_on_the_node_until_their_copy_is_verified(plait_broke
         assert 1_000_000 < await settled_bytes(site) < 1_200_000
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("how", ["topic", "records", "retention"])
 @in_virtual_time
 async def test_a_deletion_frees_the_archive_when_no_checkpoint_needs_it(plait_broker, how):
@@ -74,6 +76,7 @@ async def test_a_deletion_frees_the_archive_when_no_checkpoint_needs_it(plait_br
         assert await settled_bytes(site) < 20_000
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("damage", sampled(["is missing", "is truncated", "was changed"], quick=["was changed"]))
 @in_virtual_time
 async def test_a_damaged_object_is_named_and_costs_no_delivery(plait_broker, damage):
@@ -96,6 +99,7 @@ async def test_a_damaged_object_is_named_and_costs_no_delivery(plait_broker, dam
                 await message.ack()
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_a_restored_topic_outlives_its_source(plait_broker):
     async with tiered(plait_broker) as (client, site, _, texts):
@@ -112,6 +116,7 @@ async def test_a_restored_topic_outlives_its_source(plait_broker):
         assert await read(await client.topic("copy")) == texts
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_a_restore_fails_if_its_checkpoint_expires_before_its_first_write(plait_broker):
     async with tiered(plait_broker) as (client, site, topic, texts):
@@ -197,6 +202,7 @@ async def test_neighbouring_extents_share_a_request_but_not_their_damage(plait_b
         assert is_damaged or sum(each > 100_000 for each in sizes) == 2
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("restarts", [False, True])
 @in_virtual_time
 async def test_an_object_that_stays_unreadable_counts_as_damaged(plait_broker, restarts):

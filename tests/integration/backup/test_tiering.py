@@ -70,6 +70,7 @@ def node(cluster):
     return cluster.nodes[0]
 
 
+@pytest.mark.verify
 def test_the_sdk_and_the_console_read_across_the_boundary(node, cli, cluster):
     with node.native() as client:
         topic = client.topic("log")
@@ -178,6 +179,7 @@ def test_a_restore_downloads_tiered_records_only_if_its_nodes_cannot(cluster, ur
                 client.topic("other", local_retention_ms=1)
 
 
+@pytest.mark.verify
 def test_a_redis_group_that_has_caught_up_needs_no_archive(tmp_path):
     with running_nodes(tmp_path / "nodes", 1, *archiving((tmp_path / "store").as_uri())) as cluster:
         (node,) = cluster.nodes

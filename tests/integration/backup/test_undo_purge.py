@@ -33,6 +33,7 @@ async def test_delivery_options_are_kept(plait_broker):
         assert await sites.texts("orders") == ["delayed"]
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_interruption_at_any_step_adds_each_message_once(plait_broker):
     async with one_site(plait_broker) as sites:

@@ -18,6 +18,7 @@ async def status_after(client, site, checkpoints):
     return (await client.cluster_status())["archives"][0]
 
 
+@pytest.mark.verify
 @in_virtual_time
 async def test_archive_with_a_pack_for_each_extent_shrinks(plait_broker, monkeypatch):
     async def add_alone(packs, data, kind=None, add=PackWriter.add):

@@ -76,6 +76,7 @@ FIGURES = {
 }
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("part", sampled(FIGURES, ["queues"]))
 def test_benchmark_part_reports_results_and_cleans_up(
     part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]

@@ -41,6 +41,7 @@ def shown_first(page: str, heading: str) -> list[list[str]]:
     return [arguments for _, *arguments in commands if endless.isdisjoint(arguments)]
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(
     ("page", "heading", "last"),
     [
@@ -67,6 +68,7 @@ def test_publish_needs_standard_input_only_to_read_it(plait, broker, monkeypatch
     assert "standard input is closed" in capsys.readouterr().err
 
 
+@pytest.mark.verify
 def test_queue_lifecycle(plait: CommandLine) -> None:
     assert "is ready with 1 partition" in plait.run("queue", "create", "orders", "--lease", "1m")
     assert "offset 0" in plait.run("publish", "orders", "one", "--key", "k", "--header", "a=b")
@@ -95,6 +97,7 @@ def test_connecting_to_the_wrong_listener_is_reported(broker: BrokerProcess) -> 
     assert f"{broker.http} does not speak Plait's protocol" in said
 
 
+@pytest.mark.verify
 def test_settings_are_changed_and_a_queue_is_paused(plait: CommandLine) -> None:
     plait.run("queue", "create", "changed", "--single-active-consumer", "--expires", "1h", "--leases", "soft")
     told = plait.run("queue", "set", "changed", "lease_ms=60s", "max-backlog-bytes=1MiB", "max_deliveries=none")
@@ -117,6 +120,7 @@ def test_consume_with_no_ack_removes_nothing(plait: CommandLine) -> None:
     assert plait.run("consume", "peek") == "a\nb\n"
 
 
+@pytest.mark.verify
 def test_a_queue_is_peeked_and_searched_without_being_touched(plait: CommandLine) -> None:
     plait.run("queue", "create", "peeked")
     plait.run("publish", "peeked", "one", "--header", "trace=7")
@@ -194,6 +198,7 @@ def test_publish_with_time_and_reply_options(plait: CommandLine) -> None:
     assert asked["headers"] == {"plait.correlation-id": "q-1", "plait.reply-to": "answers"}
 
 
+@pytest.mark.verify
 def test_consume_exits_when_no_message_is_available(plait: CommandLine) -> None:
     plait.run("queue", "create", "resting")
     plait.run("publish", "resting", "later", "--delay", "1h")
@@ -205,6 +210,7 @@ def test_consume_exits_when_no_message_is_available(plait: CommandLine) -> None:
     assert "queue resting is paused" in plait.aside
 
 
+@pytest.mark.verify
 def test_consume_rejects_flags_of_the_other_kind(plait: CommandLine) -> None:
     plait.run("queue", "create", "picked")
     plait.run("publish", "picked", "one")
@@ -254,6 +260,7 @@ def test_a_compacted_topic_and_its_tombstones(plait: CommandLine) -> None:
     assert [(line["key"], line["value"]) for line in lines] == [("apples", "10"), ("apples", None)]
 
 
+@pytest.mark.verify
 def test_topic_replay_and_subscription_resume(plait: CommandLine) -> None:
     plait.run("topic", "create", "events", "--retention", "none")
     plait.run("publish", "events", "--from", "-", given=b"a\nb\nc\n")
@@ -271,6 +278,7 @@ def test_topic_replay_and_subscription_resume(plait: CommandLine) -> None:
     assert [each["subscription"] for each in found["subscriptions"]] == ["s"]
 
 
+@pytest.mark.verify
 def test_subscription_create_consume_seek_and_delete(plait: CommandLine) -> None:
     plait.run("topic", "create", "orders.log")
     plait.run("queue", "create", "orders.failed")
@@ -340,6 +348,7 @@ def test_active_group_is_listed_and_described(plait: CommandLine) -> None:
     plait.run("consume", "shared", "--group", code=2)
 
 
+@pytest.mark.verify
 def test_json_output_can_be_republished(plait: CommandLine) -> None:
     plait.run("queue", "create", "first")
     plait.run("queue", "create", "second")
@@ -390,6 +399,7 @@ def test_timeout_exits_with_4(plait: CommandLine) -> None:
     assert "--timeout" in plait.run("consume", "empty", "--follow", "--timeout", "0.5", code=4)
 
 
+@pytest.mark.verify
 def test_closed_output_pipe_leaves_remaining_messages_queued(plait: CommandLine) -> None:
     plait.run("queue", "create", "piped")
     plait.run("publish", "piped", "--from", "-", given=b"".join(b"%06d\n" % number for number in range(30_000)))
@@ -409,6 +419,7 @@ def test_closed_output_pipe_leaves_remaining_messages_queued(plait: CommandLine)
     assert "000000" not in rest
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(
     ("kind", "flags"), [("queue", ""), ("topic", "--subscription s"), ("topic", "--subscription s --shared")]
 )
@@ -516,6 +527,7 @@ def test_ready_file_lists_addresses_and_is_removed_on_exit(tmp_path: Path) -> No
     assert not (tmp_path / "ready.json").exists()
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("number", sampled([signal.SIGTERM, signal.SIGINT], [signal.SIGTERM]))
 def test_signal_stops_broker_cleanly_and_keeps_data(number: signal.Signals, tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path, ["--log-format", "json"])
@@ -529,6 +541,7 @@ def test_signal_stops_broker_cleanly_and_keeps_data(number: signal.Signals, tmp_
         assert CommandLine(broker.address).run("consume", "kept") == "x\n"
 
 
+@pytest.mark.verify
 def test_queue_purge_claim_and_redrive(plait: CommandLine) -> None:
     plait.run("queue", "create", "graves")
     plait.run("queue", "create", "acts", "--dead-letter", "graves", "--max-deliveries", "1")

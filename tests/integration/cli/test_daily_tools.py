@@ -26,6 +26,7 @@ def cli(plait_broker, tmp_path, monkeypatch):
     return lambda *arguments: line.run("--context", "here", *arguments)
 
 
+@pytest.mark.verify
 def test_top_and_group_list_show_backlog_and_lag(cli):
     cli("consume", "events", "--subscription", "billing", "--max", "1")
     found = json.loads(cli("top", "--json", "--interval", "300ms"))

@@ -117,6 +117,7 @@ def random_message(random: Random, number: int) -> plait.Message:
     return plait.Message(value, key=key, headers=headers, timestamp_ms=timestamp_ms, **options)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(("seed", "before", "after"), [(0, 3, 3), (1, 4, 1), (2, 2, 5)])
 def test_random_messages_keep_their_content_and_order(source, target, seed, before, after) -> None:
     """Others lost binary bodies (https://github.com/antonwierenga/activemq-cli/issues/15) and headers

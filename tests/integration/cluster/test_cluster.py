@@ -30,6 +30,7 @@ async def test_create_through_any_node_reaches_all_nodes(tmp_path: Path) -> None
         assert await retrying(lambda: cluster.node(2).broker.publisher.new_producer()) != first
 
 
+@pytest.mark.verify
 async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
@@ -103,6 +104,7 @@ async def test_restarted_node_applies_missed_creates_and_deletes(tmp_path: Path)
         await cluster.agreed("new")
 
 
+@pytest.mark.verify
 async def test_lagging_node_receives_a_snapshot(tmp_path: Path) -> None:
     small = StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=100)
     async with running_cluster(tmp_path, small) as cluster:
@@ -161,6 +163,7 @@ async def test_cluster_recovers_from_full_outage(tmp_path: Path) -> None:
         ).base_offset == 10
 
 
+@pytest.mark.verify
 async def test_minority_rejects_requests(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))

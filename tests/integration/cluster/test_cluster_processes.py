@@ -52,6 +52,7 @@ async def test_leader_kill_causes_no_loss_or_duplicates(
     assert found.count(b"x") == 2
 
 
+@pytest.mark.verify
 async def test_acknowledged_messages_survive_killing_all_nodes(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:

@@ -75,6 +75,7 @@ def test_restart_with_another_count_warns_and_changes_nothing(tmp_path, capsys):
         check_offsets(node)
 
 
+@pytest.mark.verify
 def test_founders_with_different_counts_agree_and_serve_kafka_admin_clients(tmp_path):
     peers = {count: f"127.0.0.1:{free_port()}" for count in (11, 12, 13)}
     initial = "--initial=" + ",".join(peers.values())
@@ -106,6 +107,7 @@ def test_every_founding_shard_coordinates_groups(tmp_path):
         wait_until(lambda: len(coordinating_brokers()) == 9)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(("old_count", "new_count"), [(20, 3), pytest.param(1, 64, marks=pytest.mark.verify)])
 @pytest.mark.parametrize("kind", ["directory", "archive"])
 def test_restore_into_another_count_keeps_offsets(tmp_path, kind, old_count, new_count):

@@ -113,6 +113,7 @@ class History:
         await until(partial(self.cluster.has, node_id, "jobs"))
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(20), quick=[0]))
 async def test_credit_is_neither_exceeded_nor_left_idle(tmp_path: Path, seed: int) -> None:
     async with running_cluster(tmp_path) as cluster:

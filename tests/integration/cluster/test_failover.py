@@ -135,6 +135,7 @@ async def _hang_a_disk(world: World) -> None:
         assert led.items() <= _led(node).items(), "a healthy leader was deposed"
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(4), [0]))
 def test_node_with_a_hung_disk_gives_up_its_leaderships_and_forwards_requests(seed: int) -> None:
     simulate(seed, _hang_a_disk)
@@ -187,6 +188,7 @@ def _record_version(node: Node, on_change, versions: list[int], result) -> None:
     on_change(result)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("recent_bytes", [0, copier.RECENT_BYTES], ids=["snapshots", "commands"])
 def test_node_with_a_hung_disk_follows_the_catalogue(recent_bytes: int, monkeypatch) -> None:
     monkeypatch.setattr(copier, "RECENT_BYTES", recent_bytes)
@@ -209,6 +211,7 @@ async def _hang_all_disks(world: World) -> None:
         assert [message.value async for message in topic.read(to_end=True)] == [b"late"]
 
 
+@pytest.mark.verify
 def test_a_majority_stays_in_replication_when_all_disks_hang() -> None:
     simulate(0, _hang_all_disks)
 

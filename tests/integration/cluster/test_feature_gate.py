@@ -42,6 +42,7 @@ async def mixed_cluster(tmp_path, monkeypatch) -> AsyncIterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.verify
 async def test_every_route_is_refused_at_once_and_changes_nothing(tmp_path, monkeypatch):
     async with mixed_cluster(tmp_path, monkeypatch) as cluster:
         node = cluster.node(1)

@@ -40,6 +40,7 @@ def test_a_member_keeps_its_partitions_through_a_failover(phase_s):
     assert rebalances(phase_s, disturb) == []
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("outage_s", sampled(range(3, 10), [4]))
 def test_an_outage_takes_a_members_partitions_at_most_once(outage_s):
     async def disturb(world, leader):

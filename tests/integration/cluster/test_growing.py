@@ -46,6 +46,7 @@ async def leader_of(fleet: Fleet, name: str) -> Node:
     return node
 
 
+@pytest.mark.verify
 async def test_single_broker_grows_into_a_cluster_with_its_data(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
@@ -133,6 +134,7 @@ async def test_replicas_of_a_dead_node_move_to_its_replacement(tmp_path: Path) -
         await until(lambda: INITIAL_REPLICA not in fleet.node(2).groups.replicas_of(group))
 
 
+@pytest.mark.verify
 async def test_leaving_node_is_drained_and_removed(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         for number in (1, 2, 3, 4):
@@ -170,6 +172,7 @@ async def test_node_of_another_cluster_cannot_join(tmp_path: Path) -> None:
         assert "Keep this one" in error.message
 
 
+@pytest.mark.verify
 async def test_partitions_are_added_and_replicas_changed(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         for number in (1, 2, 3):

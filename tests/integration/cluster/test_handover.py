@@ -34,6 +34,7 @@ def is_balanced(cluster: Cluster) -> bool:
     )
 
 
+@pytest.mark.verify
 async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 12}))
@@ -55,6 +56,7 @@ async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
         await retrying(lambda: others[0].broker.publisher.publish("events", 7, batch_of(b"x"), "test"))
 
 
+@pytest.mark.verify
 async def test_restarted_node_regains_leadership(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         leader = await cluster.leader()

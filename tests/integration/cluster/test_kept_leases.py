@@ -43,6 +43,7 @@ async def available(world, wait_s=0.5):
         return received
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("answers", [True, False], ids=["client keeps them", "node keeps them"])
 def test_every_settlement_made_while_the_node_is_down_takes_effect_afterwards(answers, monkeypatch):
     if not answers:
@@ -73,6 +74,7 @@ def test_every_settlement_made_while_the_node_is_down_takes_effect_afterwards(an
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 def test_ack_that_the_stopping_node_never_read_is_sent_again(monkeypatch):
     monkeypatch.setattr(Attachment, "on_connection_ending", lambda self: None)
 

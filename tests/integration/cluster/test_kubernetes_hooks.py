@@ -15,6 +15,7 @@ from tests.integration.kafka.broker import KafkaBroker, running, running_broker
 SERVICE = "mq-nodes.shop.svc"
 
 
+@pytest.mark.verify
 def test_scaling_down_removes_a_node_and_a_restart_waits_for_the_others(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(hooks, "_resolves", lambda host: True)
     monkeypatch.setattr(hooks, "POLL_S", 0.05)

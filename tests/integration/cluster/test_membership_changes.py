@@ -54,6 +54,7 @@ async def test_removal_is_refused_or_deferred_while_another_node_is_down(tmp_pat
         await until(lambda: cluster.node(1).metadata.catalogue.node_was_removed(2))
 
 
+@pytest.mark.verify
 async def test_leader_gives_no_majority_to_a_node_that_went_down_after_the_plan(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
         queue = await client.queue("jobs")
@@ -73,6 +74,7 @@ async def test_leader_gives_no_majority_to_a_node_that_went_down_after_the_plan(
         assert list(cluster.replica(gone, "jobs").group.membership.voters.values()) == [gone]
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("may_learn", [False, pytest.param(True, marks=pytest.mark.verify)])
 async def test_replacement_replica_is_not_in_sync_until_it_votes(tmp_path, monkeypatch, may_learn):
     change = Group.change_membership
@@ -154,6 +156,7 @@ async def test_status_lists_a_killed_nodes_partitions_before_it_is_marked_down(t
         assert all(problems(status, f"jobs/{partition}") for partition in range(3))
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.verify)])
 async def test_status_names_partitions_that_lack_a_leader_or_replicas(tmp_path: Path, is_mixed: bool) -> None:
     async with running_cluster(tmp_path) as cluster:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 import trio
 
 from cluster.catalogue.cluster_settings import MOVE_BYTES_PER_S_MIN
@@ -32,6 +33,7 @@ def paced_bytes(fleet: Fleet) -> int:
     )
 
 
+@pytest.mark.verify
 async def test_move_rate_throttles_new_replicas_but_not_lagging_ones(
     tmp_path: Path,
 ) -> None:

@@ -60,6 +60,7 @@ async def test_publishes_of_a_client_keep_their_order_whatever_their_sizes(tmp_p
         assert [(await promise.wait()).base_offset for promise in promises] == list(range(60))
 
 
+@pytest.mark.verify
 async def test_forwarded_publish_is_stored_once_across_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))

@@ -121,6 +121,7 @@ def reason_of(publish: Promise[Published]) -> str:
     return str(publish.error.details["reason"])
 
 
+@pytest.mark.verify
 async def test_queue_deletion_frees_publish_routing_state(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         for turn in range(3):

@@ -20,6 +20,7 @@ from tests.integration.clusters import NODES, POLL_S, WAIT_S, retrying, running_
 from tests.integration.nodes import Inbox, batch_of, consume
 
 
+@pytest.mark.verify
 async def test_remote_consumer_receives_and_settles_messages(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
@@ -56,6 +57,7 @@ async def test_remote_consumer_honours_prefetch_and_pause(tmp_path: Path) -> Non
         assert inbox.values == [b"a", b"b", b"c", b"d"]
 
 
+@pytest.mark.verify
 async def test_remote_consumer_keeps_leases_across_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
@@ -127,6 +129,7 @@ def told_to_leave(node: Node, dead: int) -> Promise[Any]:
     return node.metadata.submit_nowait(ChangeNode(dead, "leaving", 0))
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("given_up", [declared_dead, told_to_leave], ids=["declared dead", "removed"])
 async def test_leases_are_released_when_a_node_is_declared_dead_or_removed(
     tmp_path: Path, given_up: Callable[[Node, int], Promise[Any]]

@@ -211,5 +211,6 @@ async def _end_unheard(world: World) -> None:
         assert [message.value for message in await dead.peek()] == [b"one"]
 
 
+@pytest.mark.verify
 def test_exclusive_queue_deletion_waits_for_dead_letters_when_the_owner_node_lags() -> None:
     simulate(0, _end_unheard)

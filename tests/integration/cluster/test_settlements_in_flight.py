@@ -1,5 +1,6 @@
 """An ack that a node has forwarded succeeds although the leader stops or crashes. All times are simulated."""
 
+import pytest
 import trio
 
 from node.rpc.partition import SettleLeasesRpc
@@ -26,6 +27,7 @@ async def ack_all_while(world, disturb):
         assert (await queue.backlog()).records == 0
 
 
+@pytest.mark.verify
 def test_acks_are_sent_again_after_the_leader_is_lost():
     async def scenario(world):
         async def cut_off(leader, follower):

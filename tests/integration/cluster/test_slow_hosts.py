@@ -90,6 +90,7 @@ async def slow_cpu(world, *node_ids):
 FAULTS = {"disk": slow_disk, "network": slow_network, "cpu": slow_cpu}
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("cause", sampled(list(FAULTS), ["network"]))
 def test_leaderships_leave_a_slow_host_until_it_has_been_well_for_a_while(cause, monkeypatch):
     monkeypatch.setattr("node.slow_hosts.judgement.WELL_MS", 5_000)
@@ -117,6 +118,7 @@ def test_leaderships_leave_a_slow_host_until_it_has_been_well_for_a_while(cause,
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("cause", sampled(list(FAULTS), ["disk"]))
 def test_a_cluster_that_is_slow_everywhere_moves_nothing(cause):
     async def scenario(world):
@@ -171,6 +173,7 @@ def test_a_very_slow_disk_stays_out_for_longer_each_time():
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 def test_the_silence_limit_applies_at_once_to_nodes_and_elections():
     async def scenario(world):
         await start_load(world.nodes[1], partitions=12)
@@ -262,6 +265,7 @@ def on_hosts(shards, scenario):
     run_sim(0, run)
 
 
+@pytest.mark.verify
 def test_all_shards_of_a_host_are_set_aside_together_until_it_restarts():
     """tikv/pd#4800 and #5808: a host stayed set aside after a restart."""
 

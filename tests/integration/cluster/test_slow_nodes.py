@@ -36,6 +36,7 @@ async def _busy_partition(world: World) -> tuple[int, dict[int, Group]]:
     return leader, {node_id: each.replicas.group(group) for node_id, each in world.nodes.items()}
 
 
+@pytest.mark.verify
 def test_leader_outlasts_stalls_that_are_shorter_than_node_silence() -> None:
     async def scenario(world: World) -> None:
         gate = Gate()
@@ -88,6 +89,7 @@ def test_dead_leader_is_not_taken_for_a_slow_one(fault: str) -> None:
     simulate(1, scenario)
 
 
+@pytest.mark.verify
 def test_pipelined_batches_wait_in_order_for_the_next_leader() -> None:
     async def scenario(world: World) -> None:
         async with world.client() as client:

@@ -50,6 +50,7 @@ async def passes_through(queue, consumer, partitions):
         await message.ack()
 
 
+@pytest.mark.verify
 def test_a_consumer_keeps_the_healthy_partitions_and_regains_the_others():
     async def scenario(world, queue, lost, healthy):
         async with queue.consume() as consumer:
@@ -67,6 +68,7 @@ def test_a_consumer_keeps_the_healthy_partitions_and_regains_the_others():
     with_lost_node(scenario)
 
 
+@pytest.mark.verify
 def test_a_new_consumer_starts_with_the_healthy_partitions():
     async def scenario(world, queue, lost, healthy):
         world.cut_off(lost)
@@ -82,6 +84,7 @@ def test_a_new_consumer_starts_with_the_healthy_partitions():
     with_lost_node(scenario)
 
 
+@pytest.mark.verify
 def test_an_exclusive_consumer_needs_every_partition():
     async def scenario(world, queue, lost, healthy):
         world.cut_off(lost)
@@ -93,6 +96,7 @@ def test_an_exclusive_consumer_needs_every_partition():
     with_lost_node(scenario)
 
 
+@pytest.mark.verify
 def test_a_consumer_stays_exclusive_without_the_first_partition():
     async def scenario(world, queue, lost, healthy):
         async with queue.consume(exclusive=True) as consumer:
@@ -107,6 +111,7 @@ def test_a_consumer_stays_exclusive_without_the_first_partition():
     with_lost_node(scenario)
 
 
+@pytest.mark.verify
 def test_every_partition_forgets_an_exclusive_consumer_whose_node_is_lost():
     async def scenario(world):
         async with world.client(1) as first, world.client(2) as second:
@@ -121,6 +126,7 @@ def test_every_partition_forgets_an_exclusive_consumer_whose_node_is_lost():
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("holds", sampled([False, True], quick=[True]))
 def test_an_exclusive_consumer_reattaches_after_its_node_is_lost(holds):
     async def scenario(world):
@@ -168,6 +174,7 @@ def test_receive_leaves_out_unavailable_partitions():
     with_lost_node(scenario)
 
 
+@pytest.mark.verify
 def test_keyless_publishes_avoid_unavailable_partitions_until_they_return():
     async def scenario(world, queue, lost, healthy):
         async def used():
@@ -239,6 +246,7 @@ OPENERS = {
 }
 
 
+@pytest.mark.verify
 @sampled_grid(kind=["reader", "subscription", "shared", "group"], start=[1, "beginning", "end"], lost=[0, 2])
 def test_a_topic_consumer_starts_in_the_outage_and_misses_nothing(kind, start, lost):
     healthy = [number for number in range(3) if number != lost]
@@ -265,6 +273,7 @@ def test_a_topic_consumer_starts_in_the_outage_and_misses_nothing(kind, start, l
     with_lost_topic_partition(scenario, lost)
 
 
+@pytest.mark.verify
 def test_a_late_shared_subscription_starts_exactly_despite_a_sparse_index():
     async def scenario(world, topic, beyond):
         for _ in range(POINTS_MAX - 10):
@@ -279,6 +288,7 @@ def test_a_late_shared_subscription_starts_exactly_despite_a_sparse_index():
     with_lost_topic_partition(scenario, 0)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("kind", ["subscription", "group"])
 def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
     async def scenario(world, topic, beyond):
@@ -296,6 +306,7 @@ def test_a_late_partition_commits_its_start_before_it_has_messages(kind):
     with_lost_topic_partition(scenario, 0)
 
 
+@pytest.mark.verify
 @sampled_grid(
     kind=["subscription", "group"],
     case=[("end", "end", 0), ("end", 0, 0), ("beginning", "end", 2), (1, 1, 1), (1, "end", 1)],
@@ -422,6 +433,7 @@ def test_a_client_leaves_a_node_that_alone_cannot_reach_a_partition(way, wait_s)
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 def test_a_client_keeps_its_node_and_its_group_while_a_partition_is_offline():
     async def scenario(world, topic, beyond):
         await trio.sleep(5)
@@ -455,6 +467,7 @@ def test_a_node_without_a_majority_sends_its_clients_elsewhere():
     with_lost_node(scenario)
 
 
+@pytest.mark.verify
 def test_the_consume_command_prints_what_it_can_reach_and_then_waits(capfd):
     async def scenario(world, queue, lost, healthy):
         await queue.publish(b"reachable", partition=healthy[0])
@@ -513,6 +526,7 @@ def test_a_change_reaches_a_lost_partition_when_it_returns(caplog):
     with_lost_node(scenario)
 
 
+@pytest.mark.verify
 def test_a_pause_is_not_confirmed_without_every_partition():
     async def scenario(world, queue, lost, healthy):
         world.cut_off(lost)
@@ -655,6 +669,7 @@ def test_subscriptions_are_listed_and_purged_without_a_lost_partition():
     with_lost_topic_partition(scenario, 0)
 
 
+@pytest.mark.verify
 def test_lost_quorum_does_not_read_like_an_election():
     async def scenario(world):
         async with world.client(1) as client:

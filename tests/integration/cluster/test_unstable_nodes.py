@@ -21,6 +21,7 @@ def term(world, node_id):
     return node.replicas.group(node.metadata.catalogue.topic("jobs").groups[0]).term
 
 
+@pytest.mark.verify
 def test_a_node_that_keeps_failing_leads_again_only_once_it_is_stable():
     async def scenario(world):
         unstable, leaders = await preferred_leader(world), []
@@ -37,6 +38,7 @@ def test_a_node_that_keeps_failing_leads_again_only_once_it_is_stable():
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("step", sampled([1, 2], [1]))
 def test_every_node_serves_while_one_peer_link_is_broken(step):
     async def scenario(world):

@@ -35,6 +35,7 @@ async def refused(ask: Callable[[], Promise[Any]]) -> None:
             await trio.sleep(POLL_S)
 
 
+@pytest.mark.verify
 async def test_partition_feature_waits_until_all_nodes_support_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -100,6 +101,7 @@ async def test_single_broker_refuses_a_downgrade(tmp_path: Path, monkeypatch: py
             pass
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("queue_type", sampled(["classic", "quorum"], quick=["classic"]))
 async def test_scaled_priorities_become_exact_on_every_replica(tmp_path: Path, queue_type: str) -> None:
     arguments = {"x-max-priority": 20, "x-queue-type": queue_type}

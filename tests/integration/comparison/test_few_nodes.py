@@ -7,6 +7,7 @@ from tests.integration.comparison.test_repair import VALUES, drain, fill, kept_s
 from tests.integration.comparison.world import counts, findings, simulate, until
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("leader_is_faulty", [True, False])
 def test_two_nodes_rebuild_nothing_until_an_administrator_chooses_either_replica(leader_is_faulty):
     async def scenario(world):

@@ -89,6 +89,7 @@ async def scenario(world, faults):
         await check_all_equal(world, client)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("fault", sampled(FAULTS, ["extra creation", "extra deletion"]))
 def test_one_fault(fault):
     simulate(scenario, [fault])

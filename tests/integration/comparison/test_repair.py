@@ -213,6 +213,7 @@ async def never_install(group, offer):
     await trio.sleep_forever()
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(
     "flushes", sampled([False, True], quick=[True]), ids=["mark in the WAL", "mark in a snapshot file"]
 )
@@ -253,6 +254,7 @@ def test_replica_serves_nothing_until_it_is_rebuilt_even_after_a_restart(monkeyp
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_node_with_a_diverged_catalogue_is_not_ready_and_gives_no_final_answers(monkeypatch):
     async def scenario(world):
         async with world.client(1) as client:
@@ -296,6 +298,7 @@ def test_partition_does_not_wait_for_a_version_that_only_the_diverged_catalogue_
     simulate(scenario)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("kept", sampled([1, 2, 3], quick=[2]))
 def test_without_a_majority_nothing_changes_until_an_administrator_chooses(kept):
     lost = {1: 0, 2: 3, 3: 6}
@@ -329,6 +332,7 @@ def test_without_a_majority_nothing_changes_until_an_administrator_chooses(kept)
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_two_replicas_that_differ_wait_for_the_third():
     async def scenario(world):
         async with world.client(1) as client:
@@ -350,6 +354,7 @@ def test_two_replicas_that_differ_wait_for_the_third():
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_two_of_five_that_agree_with_each_other_are_rebuilt_although_one_leads():
     async def scenario(world):
         async with world.client() as client:
@@ -366,6 +371,7 @@ def test_two_of_five_that_agree_with_each_other_are_rebuilt_although_one_leads()
     simulate(scenario, size=5)
 
 
+@pytest.mark.verify
 def test_wrong_choice_is_refused_and_changes_nothing():
     async def scenario(world):
         async with world.client() as client:
@@ -389,6 +395,7 @@ def test_wrong_choice_is_refused_and_changes_nothing():
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_replica_that_is_added_later_makes_no_majority():
     async def scenario(world):
         async with world.client() as client:
@@ -423,6 +430,7 @@ def test_deleting_the_queue_ends_its_mismatch():
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_fault_that_keeps_coming_back_keeps_the_first_copies_and_the_last():
     async def scenario(world):
         async with world.client() as client:
@@ -440,6 +448,7 @@ def test_fault_that_keeps_coming_back_keeps_the_first_copies_and_the_last():
     simulate(scenario)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(40), [0]))
 def test_crash_during_a_repair_loses_nothing(seed):
     async def scenario(world):

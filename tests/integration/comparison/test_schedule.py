@@ -124,6 +124,7 @@ def test_different_hashes_from_different_versions_raise_no_alarm(monkeypatch):
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_background_comparison_repairs_although_nodes_restart_more_often():
     async def scenario(world):
         async with world.client() as client:
@@ -164,6 +165,7 @@ def test_raising_the_level_compares_the_replicas(monkeypatch):
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_comparison_continues_when_the_catalogues_leader_dies(monkeypatch):
     async def scenario(world):
         state_at = Group.state_at

@@ -39,6 +39,7 @@ def url(broker):
     return f"http://{broker.address('http')}/"
 
 
+@pytest.mark.verify
 def test_publish_pause_and_purge(page, url, client):
     queue = client.queue("jobs")
     page.goto(f"{url}#/queues/jobs")
@@ -71,6 +72,7 @@ def test_publish_pause_and_purge(page, url, client):
     expect(page.get_by_role("dialog")).to_contain_text("the console cannot undo a purge")
 
 
+@pytest.mark.verify
 def test_messages_are_shown_as_text_and_not_consumed(page, url, client):
     queue = client.queue("untrusted")
     queue.publish(MARKUP + "\u202e", key=MARKUP, headers={MARKUP: MARKUP})

@@ -34,6 +34,7 @@ def fact(page, name):
     return page.locator(f".facts dt:text-is('{name}') + dd")
 
 
+@pytest.mark.verify
 def test_jobs_are_filtered_found_and_shown_as_text(console, plait_worker):
     """https://github.com/sidekiq/sidekiq/issues/2797 and https://github.com/felixmosh/bull-board/issues/466"""
     app = plait.Worker()
@@ -92,6 +93,7 @@ def test_a_job_in_a_later_page_is_cancelled_and_retried(console, client):
     expect(fact(console, "keep_jobs_bytes")).to_have_text("1GiB")
 
 
+@pytest.mark.verify
 def test_one_dead_letter_is_retried_and_another_is_cancelled(console, client):
     dead = client.queue("dead")
     queue = client.queue("mail", dead_letter="dead")

@@ -161,6 +161,7 @@ def test_command_line_continues_a_search_and_follows(events, cli):
     assert "omit --text" in cli.run("queue", "peek", "dead", "--next", "--text", "x", code=2)
 
 
+@pytest.mark.verify
 def test_console_shows_a_dead_letter(dead_letter, page, url):
     page.goto(f"{url}#/queues/dead?tab=messages")
     expect(page.locator("[data-title=Error]")).to_have_text("KeyError: 'sku'")

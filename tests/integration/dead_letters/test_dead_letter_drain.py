@@ -42,6 +42,7 @@ async def until_there(queue: plait.Queue, count: int) -> None:
     await until(are_there)
 
 
+@pytest.mark.verify
 async def test_dead_letters_survive_queue_auto_delete(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         failed = await client.queue("failed")
@@ -102,6 +103,7 @@ async def test_blocked_dead_letters_postpone_queue_deletion(
         await gone(client, "orders")
 
 
+@pytest.mark.verify
 async def test_pending_dead_letters_survive_a_broker_crash(tmp_path: Path) -> None:
     broker = Broker(tmp_path)
     try:

@@ -220,6 +220,7 @@ async def _fan_out_through_leader_changes(world):
             assert await drained(target) == {}
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(8), [0]))
 def test_each_target_gets_each_dead_letter_once_across_leader_changes(seed):
     simulate(seed, _fan_out_through_leader_changes)

@@ -268,6 +268,7 @@ async def test_stopping_a_redrive_requeues_unsent_messages(plait_broker: PlaitBr
         assert (await dead.backlog()).records == 1_000 - MOVE_RECORDS
 
 
+@pytest.mark.verify
 async def test_redrive_is_exactly_once_across_failovers(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:

@@ -16,6 +16,7 @@ def name():
     return f"n{uuid4().hex[:8]}"
 
 
+@pytest.mark.verify
 def test_consumers_keep_running_while_all_gain_and_lose_a_group_right(site, name):
     users = [f"{name}{number}" for number in range(3)]
 
@@ -42,6 +43,7 @@ def test_consumers_keep_running_while_all_gain_and_lose_a_group_right(site, name
         assert [next(consumer).value for consumer in consumers] == [b"still running"] * len(users)
 
 
+@pytest.mark.verify
 def test_changed_password_file_starts_a_rotation(site, name):
     def file(password, **fields):
         (site.files / name).write_text(password)
@@ -96,6 +98,7 @@ def test_removing_an_issuer_names_the_one_that_gets_its_tokens(site, cli, name):
     cli("issuer", "remove", f"{name}b", server=site.url())
 
 
+@pytest.mark.verify
 def test_issuers_keep_their_order_in_a_file_an_export_and_a_restore(tmp_path_factory, cli):
     names = list("fbdaec")
     backup = tmp_path_factory.mktemp("backup")

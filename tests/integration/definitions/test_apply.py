@@ -71,6 +71,7 @@ def test_a_file_changes_only_those_settings_of_a_worker_that_it_names(cluster, t
     assert settings() == (5_000, 7, "jobs.dead")
 
 
+@pytest.mark.verify
 def test_the_guides_files_suit_each_protocols_client(tmp_path, apply, cli):
     (tmp_path / "billing.txt").write_text("the first password\n")
     files = re.findall(r"(?s)```yaml\n(.*?)```", GUIDE)
@@ -110,6 +111,7 @@ def test_the_guides_files_suit_each_protocols_client(tmp_path, apply, cli):
         assert "administrator" in apply(billing, "queues: {}", code=1)
 
 
+@pytest.mark.verify
 def test_an_export_recreates_what_clients_declared_and_undoes_later_changes(tmp_path, apply, cli):
     with running_nodes(tmp_path / "a", 1) as source, running_nodes(tmp_path / "b", 1) as target:
         scenario.populate(node := source.nodes[0])
@@ -377,6 +379,7 @@ def test_a_mistake_is_not_reported_again_for_the_items_that_need_its_item(team):
     assert "billing" not in output
 
 
+@pytest.mark.verify
 def test_waiting_dead_letters_count_as_messages(team):
     client, put = team
     put("queues: {failed: , q: {dead_letter: failed}}")

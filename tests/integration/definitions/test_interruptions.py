@@ -34,6 +34,7 @@ def test_file_with_an_issuer_is_applied_after_a_failed_read(error, monkeypatch):
     simulate(1, scenario)
 
 
+@pytest.mark.verify
 def test_apply_stops_when_its_client_leaves():
     file = {"queues": {f"q{number}": {} for number in range(10 * STEPS_IN_FLIGHT)}}
 

@@ -51,6 +51,7 @@ def kafka_consumer(broker, group, **settings):
     return confluent_kafka.Consumer(login | {"group.id": group, "enable.auto.commit": False} | settings)
 
 
+@pytest.mark.verify
 def test_description_is_valid_and_has_the_declared_settings(broker):
     description = Api(broker.address("http")).get("openapi.json")
     validate(description)

@@ -273,7 +273,7 @@ def test_redis_stream_has_no_duplicates(broker, client, name):
         assert stream.xlen(name) == 4
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_topic_deduplicates_across_failovers_and_restarts(tmp_path):
     def publish_all(number):
         with cluster.native() as client:

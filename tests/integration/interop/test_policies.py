@@ -57,6 +57,7 @@ def test_sqs_creates_a_queue_again_and_tags_it_under_a_policy(broker):
         )
 
 
+@pytest.mark.verify
 def test_policies_and_declared_settings_survive_a_restart_and_a_backup(tmp_path):
     first, second, backup = (tmp_path / name for name in ("first", "second", "backup"))
     first.mkdir()

@@ -25,6 +25,7 @@ BEYOND_BUFFER = 2 * DEFERRED_BYTES_MAX // len(LARGE)
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # pika's blocking connection
 
 
+@pytest.mark.verify
 async def test_a_native_connection_consumes_while_its_publishes_wait(tenant):
     tenant.admin.queue(tenant.name)
     tenant.limit(publish_bytes_per_s=100)
@@ -146,6 +147,7 @@ def test_an_amqp_publisher_loses_nothing_beyond_the_buffer(tenant):
     assert_stored_in_order(tenant, BEYOND_BUFFER)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("ending", ["exit", "silence"])
 def test_deferred_amqp_publishes_outlast_heartbeats(tenant, ending):
     """After an exit, the broker's heartbeats fail. In silence, the client's are missing."""
@@ -160,6 +162,7 @@ def test_deferred_amqp_publishes_outlast_heartbeats(tenant, ending):
     connection.collect()
 
 
+@pytest.mark.verify
 def test_a_shutdown_stores_deferred_amqp_publishes(tmp_path):
     flags = ["--kafka", "127.0.0.1:0", *password_flags(tmp_path)]
     with running_broker(tmp_path, *flags) as broker, broker.native(**ADMIN) as admin:

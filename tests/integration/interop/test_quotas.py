@@ -105,6 +105,7 @@ def tenant(site):
     return Tenant(*site)
 
 
+@pytest.mark.verify
 def test_kafka_clients_are_throttled_in_order(tenant):
     tenant.admin.topic(tenant.name)
     throttles = []
@@ -149,6 +150,7 @@ def test_amqp_clients_are_slowed_in_order(tenant):
                 channel.basic_ack(method.delivery_tag)
 
 
+@pytest.mark.verify
 def test_an_amqp_pause_outlasts_the_heartbeat_timeout(tenant):
     tenant.limit(publish_bytes_per_s=1_000)
     with tenant.amqp(heartbeat=1) as connection:
@@ -175,6 +177,7 @@ def test_what_an_amqp_client_sent_before_it_left_is_stored(tenant):
     wait_until(lambda: queue.backlog().records == 100)
 
 
+@pytest.mark.verify
 def test_a_redis_command_runs_before_its_client_would_repeat_it(tenant):
     tenant.limit(publish_bytes_per_s=1_000)
     with tenant.redis() as client:
@@ -189,6 +192,7 @@ def test_a_new_connection_pays_its_users_debt(tenant):
                 client.xadd(tenant.name, {"v": bytes(RATE * 4 // 5)})
 
 
+@pytest.mark.verify
 def test_redis_clients_are_slowed_in_order(tenant):
     with tenant.redis() as client:
         client.xgroup_create(tenant.name, "g", mkstream=True)
@@ -317,6 +321,7 @@ def described(raw, kind, match_type, match=None):
     return {each.entity[0].entity_name: {value.key: value.value for value in each.values} for each in entries}
 
 
+@pytest.mark.verify
 def test_kafka_administers_rates_and_all_nodes_apply_quotas(tmp_path):
     with running_cluster(tmp_path) as cluster, cluster.nodes[0].raw() as raw, cluster.nodes[1].native() as client:
         assert not alter(raw, {"user": "alice"}, producer_byte_rate=5.0, consumer_byte_rate=6.0).error_code
@@ -349,6 +354,7 @@ def test_kafka_administers_rates_and_all_nodes_apply_quotas(tmp_path):
                     other.queue("q").publish(b"m")
 
 
+@pytest.mark.verify
 def test_quotas_and_owners_survive_a_restart_and_a_backup(tmp_path, monkeypatch, capsys):
     first, second, backup = (tmp_path / name for name in ("first", "second", "backup"))
     first.mkdir()

@@ -255,6 +255,7 @@ def test_a_group_that_committed_nothing_can_be_deleted(broker, admin, name):
     assert result(admin.delete_consumer_groups([name])) is None
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(("old", "new"), [("classic", "consumer"), ("consumer", "classic")])
 def test_a_group_switches_its_protocol_in_a_rolling_restart(broker, admin, name, old, new):
     create(admin, name, {}, partitions=2)

@@ -38,6 +38,7 @@ async def broker(folder: Path, *flags: str) -> AsyncIterator[dict[str, str]]:
     limited.check_log()
 
 
+@pytest.mark.verify
 async def test_storage_works_while_every_listener_is_full(tmp_path: Path) -> None:
     peer = f"127.0.0.1:{free_port()}"
     async with (
@@ -65,6 +66,7 @@ async def test_storage_works_while_every_listener_is_full(tmp_path: Path) -> Non
     assert "Too many open files" not in log
 
 
+@pytest.mark.verify
 async def test_silent_exclusive_consumer_frees_its_queue(tmp_path: Path) -> None:
     async with broker(tmp_path, "--heartbeat-timeout-s", "1") as ready, plait.connect(ready["native"]) as client:
         queue = await client.queue("jobs")

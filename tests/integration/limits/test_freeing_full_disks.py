@@ -69,6 +69,7 @@ async def lower_retention(client: plait.Client) -> None:
     await client.change("jobs", retention_bytes=100 * KIBIBYTE)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("remove", sampled([purge, delete, lower_retention], [purge]))
 def test_follower_that_its_leader_has_filled_frees_space_and_catches_up(remove) -> None:
     async def scenario(world: World) -> None:
@@ -88,6 +89,7 @@ def test_follower_that_its_leader_has_filled_frees_space_and_catches_up(remove) 
     simulate(scenario)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("remove", sampled([purge, delete, lower_retention], [lower_retention]))
 def test_files_shared_with_needed_messages_are_rewritten_without_a_free_byte(remove) -> None:
     async def scenario(world: World) -> None:
@@ -108,6 +110,7 @@ def test_files_shared_with_needed_messages_are_rewritten_without_a_free_byte(rem
     simulate(scenario)
 
 
+@pytest.mark.verify
 def test_follower_that_needs_a_snapshot_frees_space_and_catches_up() -> None:
     async def scenario(world: World) -> None:
         small = world.disks[3]

@@ -101,6 +101,7 @@ async def test_many_consumers_whose_client_does_not_read_take_little_memory(tmp_
         assert session.write_buffer.size_bytes < 2 * WRITE_BUFFER_BYTES_HIGH
 
 
+@pytest.mark.verify
 async def test_many_fetches_whose_client_does_not_read_take_little_memory(tmp_path: Path) -> None:
     """All fetches are sent before the first response, and each returns at least one batch."""
     limits, count = BatchLimits(max_record_bytes=150_000, max_batch_bytes=200_000), 200

@@ -23,6 +23,7 @@ def counts(*nodes):
     return dict(sum((node.pressure.limits_reached for node in nodes), Counter()))
 
 
+@pytest.mark.verify
 async def test_refusal_is_counted_once_and_described_through_every_node(tmp_path, monkeypatch):
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
         queue = await client.queue("jobs", max_backlog_records=1, overflow="refuse")

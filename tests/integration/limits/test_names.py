@@ -97,6 +97,7 @@ async def test_names_cross_nodes_and_survive_a_restart(tmp_path):
         brokers.kill_all()
 
 
+@pytest.mark.verify
 async def test_names_work_in_every_feature(plait_broker):
     async with plait_broker.connect() as client, anyio.create_task_group() as tasks:
 

@@ -375,6 +375,7 @@ async def test_consumer_cannot_settle_leases_it_does_not_hold(tmp_path: Path) ->
 # slow and disconnected clients
 
 
+@pytest.mark.verify
 async def test_silent_connections_time_out_while_others_are_served(tmp_path: Path) -> None:
     silent, timeout_s = 2_000, 2 * WAIT_S
     async with served_broker(tmp_path, handshake_timeout_s=timeout_s) as broker:

@@ -90,6 +90,7 @@ async def goes_on(client: plait.Client) -> None:
 # a queue at its limit
 
 
+@pytest.mark.verify
 @WHERE_LEADER_SAMPLED
 async def test_reject_policy_fails_publish_at_the_deadline(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, **FULL) as (_, _, client):
@@ -131,6 +132,7 @@ async def test_block_policy_delays_publish(tmp_path: Path, at_leader: bool) -> N
         assert await take(jobs, 2) == [b"c", b"d"]
 
 
+@pytest.mark.verify
 @WHERE_LEADER_SAMPLED
 async def test_block_policy_fails_at_the_deadline_and_stores_nothing(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, overflow="block", **FULL) as (cluster, leader, client):
@@ -145,6 +147,7 @@ async def test_block_policy_fails_at_the_deadline_and_stores_nothing(tmp_path: P
         assert await take(jobs, 1) == [b"c"]
 
 
+@pytest.mark.verify
 @WHERE
 async def test_drop_oldest_policy_accepts_every_publish(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, overflow="drop-oldest", **FULL) as (_, _, client):
@@ -154,6 +157,7 @@ async def test_drop_oldest_policy_accepts_every_publish(tmp_path: Path, at_leade
         assert await take(jobs, 2) == [b"c", b"d"]
 
 
+@pytest.mark.verify
 @WHERE_LEADER_SAMPLED
 async def test_dead_letter_policy_accepts_every_publish_and_moves_the_oldest(
     tmp_path: Path, at_leader: bool
@@ -167,6 +171,7 @@ async def test_dead_letter_policy_accepts_every_publish_and_moves_the_oldest(
         assert await take(await client.queue("dead", create=False), 2) == [b"a", b"b"]
 
 
+@pytest.mark.verify
 @WHERE
 async def test_rate_limit_throttles_only_its_own_producers(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, max_publish_records_per_s=20) as (_, leader, client):
@@ -179,6 +184,7 @@ async def test_rate_limit_throttles_only_its_own_producers(tmp_path: Path, at_le
         assert await take(jobs, 40) == values
 
 
+@pytest.mark.verify
 @WHERE
 async def test_blocked_publisher_can_drain_the_queue_on_the_same_connection(
     tmp_path: Path, at_leader: bool
@@ -204,6 +210,7 @@ async def flood(queue: plait.Queue, values: list[bytes]) -> None:
 # followers
 
 
+@pytest.mark.verify
 @WHERE
 async def test_slow_follower_does_not_block_publishes_and_catches_up(tmp_path: Path, at_leader: bool) -> None:
     machines = Machines()
@@ -241,6 +248,7 @@ async def test_stopped_follower_does_not_block_publishes(tmp_path: Path, at_lead
 # memory
 
 
+@pytest.mark.verify
 @WHERE_LEADER_SAMPLED
 async def test_leader_memory_pressure_blocks_publishes_until_their_deadline(
     tmp_path: Path, at_leader: bool

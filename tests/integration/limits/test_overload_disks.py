@@ -63,6 +63,7 @@ async def test_leader_with_full_disk_transfers_leadership_without_failed_publish
         assert inbox.values == [b"%d" % number for number in range(40)]
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("through_leader", sampled([True, False], [False]))
 async def test_follower_with_full_disk_does_not_block_publishes(tmp_path: Path, through_leader: bool) -> None:
     machines = Machines()
@@ -122,6 +123,7 @@ def _leads_single(node: Node) -> bool:
     return bool(partitions) and partitions[0].failure is None
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("free_bytes", sampled([LOW, CRITICAL], [LOW]))
 async def test_full_disks_on_a_majority_reject_only_publishes_until_space_is_freed(
     tmp_path: Path, free_bytes: int

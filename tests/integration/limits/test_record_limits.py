@@ -116,6 +116,7 @@ async def test_record_with_too_many_headers_does_not_fail_its_batch(address: str
         assert [message.value async for message in topic.read(to_end=True)] == [b"before", b"after"]
 
 
+@pytest.mark.verify
 async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> None:
     builder = BatchBuilder(1_000, "zstd")
     builder.append(bytes(16 << 20), headers=[("", b"")] * (RECORD_HEADERS_MAX + 1))

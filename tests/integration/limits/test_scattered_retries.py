@@ -54,6 +54,7 @@ async def test_filter_scans_past_the_retries(tmp_path, small_window):
                 assert await retry_odd(consumer, 1) == [number]
 
 
+@pytest.mark.verify
 async def test_node_without_memory_pauses_at_the_small_window(tmp_path, small_window, monkeypatch):
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
         queue = await client.queue("jobs")

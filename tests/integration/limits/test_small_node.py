@@ -82,6 +82,7 @@ def test_redis_transactions_beyond_their_share_of_memory_are_refused(broker):
     assert broker.client().xlen("burst") == 5 * len(VALUES)
 
 
+@pytest.mark.verify
 def test_amqp_transactions_beyond_their_share_of_memory_are_refused(broker):
     def fill(connection):
         channel = connection.channel()

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import pytest
 import trio
 
 from node.broker.overview import backlog_metrics, collector
@@ -47,6 +48,7 @@ async def test_a_late_collection_is_replaced_by_the_previous_one_for_a_limited_t
         assert (await scrape(node))[backlog] == 1
 
 
+@pytest.mark.verify
 async def test_one_node_reports_a_queue_and_omits_it_while_a_partition_is_unavailable(tmp_path):
     async with running_cluster(tmp_path) as cluster:
         broker = cluster.node(1).broker

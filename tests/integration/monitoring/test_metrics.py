@@ -107,6 +107,7 @@ async def test_per_topic_metrics_are_capped(tmp_path: Path, monkeypatch: pytest.
         assert shown == {"a": 1, "b": 1, OTHER: 2}
 
 
+@pytest.mark.verify
 async def test_collection_yields_to_the_event_loop(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("topic", "wide", {"partitions": 1_000}).wait()
@@ -149,6 +150,7 @@ async def test_metrics_are_served_before_the_node_opens(tmp_path: Path) -> None:
         assert ("raft_replicas",) not in found
 
 
+@pytest.mark.verify
 async def test_metrics_show_replica_outage_and_recovery(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await retrying(lambda: cluster.node(1).broker.admin.create("queue", "orders", {"partitions": 4}))

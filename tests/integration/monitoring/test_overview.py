@@ -76,6 +76,7 @@ async def test_every_node_reports_the_same_figures(tmp_path):
         assert [(each.committed, each.lag) for each in found.groups[0].offsets] == [(2, 1), (None, 3)]
 
 
+@pytest.mark.verify
 async def test_figures_of_unavailable_partitions_are_unknown(tmp_path):
     async with running_cluster(tmp_path) as cluster:
         broker = cluster.node(1).broker

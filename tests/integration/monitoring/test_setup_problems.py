@@ -80,6 +80,7 @@ def test_a_missing_intermediate_shows_for_peers_and_beside_other_nodes(tmp_path)
     assert outliers({1: whole, 2: incomplete, 3: incomplete}) == {2, 3}
 
 
+@pytest.mark.verify
 def test_kafka_clients_avoid_a_node_until_its_certificate_lists_it(tmp_path):
     ca = Authority(tmp_path, "ca")
     wrong = ca.issue("second", "elsewhere.example.com")
@@ -177,6 +178,7 @@ def test_kafka_clients_are_not_sent_to_a_wrong_address(tmp_path, mistake, cause,
             assert set(producer.list_topics(timeout=30).brokers) == {1}
 
 
+@pytest.mark.verify
 def test_an_address_that_leads_to_the_listener_by_another_name_passes(tmp_path):
     peer, own_peer, kafka = (f"127.0.0.1:{free_port()}" for _ in range(3))
     with running(tmp_path / "a", "--kafka", "127.0.0.1:0", "--peer", peer) as first:
@@ -223,6 +225,7 @@ def replace_file(source, target):
     os.replace(f"{target}.next", target)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("mistake", sampled(["no TLS", "another CA", "client certificates"], quick=["another CA"]))
 def test_kafka_clients_avoid_a_node_that_asks_something_else_of_them(tmp_path, mistake):
     ca = Authority(tmp_path, "ca")
@@ -243,6 +246,7 @@ def test_kafka_clients_avoid_a_node_that_asks_something_else_of_them(tmp_path, m
         first.wait_until(lambda: set(producer.list_topics(timeout=30).brokers) == {1, 2})
 
 
+@pytest.mark.verify
 def test_a_reload_that_would_fail_a_restart_is_named(tmp_path):
     old, new = Authority(tmp_path, "old"), Authority(tmp_path, "new")
     certificates = [old.issue("first"), old.issue("second")]

@@ -155,6 +155,7 @@ def test_the_blocking_client_requeues_unseen_messages_uncounted(plait_broker: Pl
         assert [(each.value, each.deliveries) for each in queue.peek()] == [(value, 0) for value in JOBS[3:]]
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(
     ("kind", "most", "partitions"),
     [("durable", 1, 3), ("soft", 2, 1), pytest.param("shared", 1, 1, marks=pytest.mark.verify)],
@@ -166,12 +167,14 @@ async def test_a_poison_message_is_the_only_dead_letter(
         await check_poison(await Jobs.create(client, kind, most, partitions=partitions), plait_broker)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("kind", sampled(KINDS, quick=["durable"]))
 async def test_a_frozen_consumer_gets_nothing_until_it_wakes(plait_broker: PlaitBroker, kind: str) -> None:
     async with plait_broker.connect() as client:
         await check_frozen(await Jobs.create(client, kind, 5), plait_broker)
 
 
+@pytest.mark.verify
 async def test_a_consumer_that_waits_for_a_batch_gets_all_suspects(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         jobs = await Jobs.create(client, "durable")

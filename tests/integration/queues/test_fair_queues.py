@@ -86,6 +86,7 @@ async def test_a_subscription_is_fair_by_itself_and_after_a_seek(client):
     assert await work(topic.shared_subscription("fair"), 6) == "ababaa"
 
 
+@pytest.mark.verify
 async def test_a_new_leader_reads_the_tenants_up_to_its_limit(tmp_path, monkeypatch):
     monkeypatch.setattr(tenant_scan, "STEP_RECORDS", 7)
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:

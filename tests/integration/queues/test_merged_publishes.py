@@ -170,6 +170,7 @@ def test_queue_is_filled_exactly_to_its_limit(run, attributes):
     run(scenario, "queue", overflow="refuse", max_backlog_records=5, attributes=attributes)
 
 
+@pytest.mark.verify
 def test_delivery_options_apply_to_their_own_messages(run):
     async def scenario(jobs):
         options = [{"delay_s": 60 * (n % 2), "dedup_id": str(n % 8)} for n in range(10)]

@@ -170,6 +170,7 @@ def test_each_record_of_a_shared_lease_is_deleted_or_dead_lettered_alone():
     with_jobs(scenario, max_deliveries=2, dead_letter="dead")
 
 
+@pytest.mark.verify
 def test_requests_survive_a_leader_change():
     async def scenario(jobs):
         await jobs.publish(6)

@@ -110,6 +110,7 @@ async def work_through_faults(partitions, world):
     assert received == Counter(jobs)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("partitions", sampled([1, 3], [3]))
 @pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.verify) for each in range(1, 12))])
 def test_each_message_is_received_once_despite_lost_connections_and_leaders(seed, partitions):

@@ -50,6 +50,7 @@ def test_exclusive_queue_syncs_only_if_its_messages_can_outlive_the_node(setting
     simulate(0, scenario)
 
 
+@pytest.mark.verify
 def test_temporary_queues_write_to_no_other_group_and_move_no_leader():
     async def scenario(world):
         def last_indexes():

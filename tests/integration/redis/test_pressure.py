@@ -12,6 +12,7 @@ from tests.integration.amqp.broker import wait_until
 from tests.sampling import sampled
 
 
+@pytest.mark.verify
 def test_pipeline_that_is_written_before_it_is_read_finishes(client, key):
     value = bytes(200_000)
     client.xadd(f"{key}-source", {"data": value})

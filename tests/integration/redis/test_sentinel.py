@@ -121,7 +121,7 @@ def write_during_hang(node):
         return "closed"
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 @pytest.mark.parametrize("name", [(), ("CLIENT SETINFO lib-name redis-py",)], ids=["unnamed", "named"])
 def test_only_a_client_that_looks_for_the_master_turns_on_the_fence(cluster, name):
     node = cluster.nodes[0]
@@ -207,6 +207,7 @@ def test_a_subscription_to_events_gives_no_right_to_messages(tmp_path):
                 pass
 
 
+@pytest.mark.verify
 def test_the_nodes_agree_and_announce_each_change_once(cluster):
     first = master_of(cluster)
     others = [node for node in cluster.nodes if node is not first]
@@ -228,6 +229,7 @@ def test_the_nodes_agree_and_announce_each_change_once(cluster):
         assert events.get_message(timeout=0.1) is None
 
 
+@pytest.mark.verify
 def test_a_sentinel_that_is_down_is_still_counted(cluster):
     """The figures and flags are those of Redis 8.8. redis-py's `min_other_sentinels` relies on the count."""
     master = master_of(cluster)

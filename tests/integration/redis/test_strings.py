@@ -92,6 +92,7 @@ def test_new_queue_or_topic_does_not_replace_a_string(broker, client, key, kind)
         getattr(native, kind)(key)
 
 
+@pytest.mark.verify
 def test_backup_has_strings_of_any_size(tmp_path):
     values = {b"key-%d" % n: os.urandom(n % 200) for n in range(2_500)}
     values |= {b"shop.large-%d" % n: os.urandom(3 << 20) for n in range(3)}
@@ -113,6 +114,7 @@ async def run(node, action, name, value=None, **options):
     return found[0].data if found and found[0] else None
 
 
+@pytest.mark.verify
 async def test_dead_values_leave_the_disk_and_live_ones_survive_a_crash(tmp_path):
     async with crashing_node(tmp_path, SMALL_FILES) as node:
         for number in range(80):

@@ -21,6 +21,7 @@ def test_one_node_has_synced_and_has_no_replica(client, key):
         client.wait(0, -1)
 
 
+@pytest.mark.verify
 def test_only_replicas_that_have_the_writes_count(cluster):
     leader = cluster.catalogue_leader()
     with leader.client() as client, leader.client() as other:
@@ -43,6 +44,7 @@ def test_only_replicas_that_have_the_writes_count(cluster):
         assert client.wait(2, 0) == 2
 
 
+@pytest.mark.verify
 def test_a_replica_that_is_down_does_not_count(cluster):
     """The counts are those of Redis 8.8 with two replicas, of which one is killed and restarted."""
     node = cluster.catalogue_leader()

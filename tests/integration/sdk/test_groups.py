@@ -257,6 +257,7 @@ async def test_slow_consumer_loses_its_partition_after_handover_timeout(plait_br
             assert [(await anext(first)).value for _ in range(2)] == [b"a", b"b"]
 
 
+@pytest.mark.verify
 async def test_members_rejoin_after_session_loss(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=2)

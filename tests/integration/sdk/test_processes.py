@@ -190,6 +190,7 @@ async def create(request: Request):
 """
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(
     ("source", "command"),
     [(WSGI, "gunicorn --preload --workers 2 --bind fd://{} app:app"), (ASGI, "uvicorn --fd {} app:app")],

@@ -41,6 +41,7 @@ def test_the_same_name_means_another_queue_in_the_next_test(plait_broker: PlaitB
         assert client.queue("orders").backlog().records == 0
 
 
+@pytest.mark.verify
 def test_resources_are_deleted_after_each_test(tmp_path: Path) -> None:
     made = tmp_path / "test_made.py"
     made.write_text(
@@ -71,6 +72,7 @@ def test_makes(after, plait_broker):
     assert finished.returncode == 0, finished.stdout
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(
     "end",
     sampled(

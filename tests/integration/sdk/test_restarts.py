@@ -21,6 +21,7 @@ def broker(tmp_path: Path) -> Iterator[Broker]:
     broker.kill()
 
 
+@pytest.mark.verify
 async def test_producer_survives_restart_without_loss_or_duplicates(broker: Broker) -> None:
     await broker.start()
     values = [b"%d" % number for number in range(20_000)]

@@ -133,6 +133,7 @@ def test_a_kafka_client_learns_each_shard_and_a_topic_uses_both(host):
     assert host.read("orders") == [b"0", b"1", b"2", b"3"]
 
 
+@pytest.mark.verify
 def test_a_console_login_holds_on_every_connection_and_all_shards_require_one(new_host, tmp_path):
     (password := tmp_path / "password").write_text("correct horse battery")
     host = new_host("--admin-password-file", password, "--redis", "127.0.0.1:0").start(2)

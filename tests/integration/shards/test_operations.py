@@ -89,6 +89,7 @@ def test_lists_have_the_figures_of_every_shard(new_host):
     assert [row[rows[0].index("BACKLOG")] for row in rows[1:]] == ["1"] * 4
 
 
+@pytest.mark.verify
 def test_a_backup_of_shards_restores_to_another_count(new_host, tmp_path):
     source, target = new_host().start(2), new_host().start(3)
     values = source.fill("events", 30)

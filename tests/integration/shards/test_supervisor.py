@@ -17,6 +17,7 @@ from tests.integration.secured import Authority, peer_flags
 from tests.integration.shards.hosts import until
 
 
+@pytest.mark.verify
 def test_a_host_has_one_ready_file_log_status_and_metrics_page(new_host):
     host = new_host().start(3)
     ready = host.ready
@@ -41,6 +42,7 @@ def test_a_host_has_one_ready_file_log_status_and_metrics_page(new_host):
     assert not any(map(is_running, pids))
 
 
+@pytest.mark.verify
 def test_a_crashed_shard_restarts_with_its_data_and_ports(new_host):
     host = new_host().start(2)
     values, addresses = host.fill("events", 40), [each["native"] for each in host.ready["shards"]]
@@ -55,6 +57,7 @@ def test_a_crashed_shard_restarts_with_its_data_and_ports(new_host):
     ]
 
 
+@pytest.mark.verify
 def test_a_shard_that_cannot_start_is_retried_with_backoff_and_the_host_is_not_ready(new_host):
     host = new_host().start(2)
     values, wal = host.fill("events", 8), host.data / "shards/1/wal"

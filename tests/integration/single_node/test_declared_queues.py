@@ -74,5 +74,6 @@ async def _pinned_queues_go_with_their_connection_or_node(world):
     world.internet.heal()
 
 
+@pytest.mark.verify
 def test_pinned_queues_go_with_their_connection_or_node():
     simulate(0, _pinned_queues_go_with_their_connection_or_node)

@@ -97,6 +97,7 @@ async def test_multi_partition_consumer_is_notified_of_closure_once(tmp_path: Pa
         assert len(ends) == 1
 
 
+@pytest.mark.verify
 async def test_an_exclusive_attach_is_all_or_nothing_across_partitions(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker

@@ -123,6 +123,7 @@ class History:
                 await trio.lowlevel.checkpoint()
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(4), [0]))
 async def test_queue_guarantees_hold_through_crashes(tmp_path: Path, seed: int) -> None:
     history = History(seed)

@@ -80,6 +80,7 @@ def is_denied(call, parameters):
     return any(each in DENIED for each in (code, *failed))
 
 
+@pytest.mark.verify
 def test_every_sqs_action_is_guarded(clients):
     sqs = clients["sqs"]["all"]
     url, arn = create_queue(sqs, "secret")

@@ -260,6 +260,7 @@ def test_removing_the_policy_requeues_messages_that_could_not_move_unless_fifo(b
     assert backlog(sqs, url) == 0
 
 
+@pytest.mark.verify
 def test_delete_queue_succeeds_although_dead_letters_cannot_move(broker, sqs, name):
     with broker.native() as client:
         queue = client.queue(name, dead_letter=f"{name}-missing")

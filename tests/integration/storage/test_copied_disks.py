@@ -86,6 +86,7 @@ async def problems(cluster: Cluster) -> list[str]:
     return [problem["cause"] for problem in (await cluster.node(1).status.local())["setup"]["problems"]]
 
 
+@pytest.mark.verify
 async def test_copy_of_a_running_node_waits_for_the_node_with_the_confirmed_messages(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await roll_back_node_2(cluster, copy_files, has_snapshot=False)
@@ -116,6 +117,7 @@ async def test_copies_of_all_killed_nodes_start_together(tmp_path: Path) -> None
         await until(lambda: not any(is_copy(cluster, node) for node in NODES))
 
 
+@pytest.mark.verify
 async def test_majority_starts_from_a_moved_directory_and_one_with_new_permissions(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await create_queue(cluster)
@@ -138,6 +140,7 @@ async def test_single_node_starts_on_a_copy(tmp_path: Path) -> None:
         assert await held(cluster, 3) == EARLY
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("has_snapshot", [False, True], ids=["in the log", "in a snapshot"])
 async def test_confirmed_messages_are_kept_and_reported_after_a_rollback_that_nothing_shows(
     tmp_path: Path, has_snapshot: bool
@@ -157,6 +160,7 @@ async def test_confirmed_messages_are_kept_and_reported_after_a_rollback_that_no
             assert sum(entry["records"] for file in files for entry in cbor2.loads(file.read_bytes())) == len(LATE)
 
 
+@pytest.mark.verify
 async def test_ordinary_failover_keeps_and_reports_nothing(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await create_queue(cluster)
@@ -183,6 +187,7 @@ def pair(tmp_path: Path) -> Iterator[list[BrokerProcess]]:
         broker.check_log()
 
 
+@pytest.mark.verify
 async def test_emptied_first_node_serves_no_second_cluster(pair: list[BrokerProcess], tmp_path: Path) -> None:
     first, second = pair
     native, peer = (f"127.0.0.1:{free_port()}" for _ in range(2))

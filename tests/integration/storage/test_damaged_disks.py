@@ -78,6 +78,7 @@ async def test_wal_files_become_segments_after_a_restart(tmp_path):
         )
 
 
+@pytest.mark.verify
 async def test_corrupt_entries_are_repaired_from_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         rotten_id = await fill(cluster)
@@ -91,6 +92,7 @@ async def test_corrupt_entries_are_repaired_from_replicas(tmp_path: Path) -> Non
         await mended(cluster, rotten_id)
 
 
+@pytest.mark.verify
 async def test_corrupt_snapshot_is_repaired_from_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         rotten_id = await fill(cluster)
@@ -123,6 +125,7 @@ async def corrupt_first_record(cluster: Cluster, node_id: int) -> None:
     rot(path, path.read_bytes().index(value_of(0)))
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("kind", ["topic", "queue"])
 async def test_readers_do_not_see_damage_on_the_leader(tmp_path: Path, kind: str) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
@@ -154,6 +157,7 @@ async def leave_hole(cluster: Cluster, node_id: int, monkeypatch, offset: int) -
     await cluster.agreed("events")
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("offset", sampled([0, 5], quick=[5]))
 @pytest.mark.parametrize("kind", sampled(["topic", "queue"], quick=["topic"]))
 async def test_a_leader_that_lacks_a_record_is_repaired_and_skips_nothing(tmp_path, monkeypatch, kind, offset):
@@ -176,6 +180,7 @@ async def test_a_leader_that_lacks_a_record_is_repaired_and_skips_nothing(tmp_pa
         await until(lambda: counters.received > received)
 
 
+@pytest.mark.verify
 async def test_a_follower_that_lacks_a_record_sends_its_reader_to_the_leader(tmp_path, monkeypatch):
     async with running_cluster(tmp_path, SMALL) as cluster:
         node_id = await fill(cluster)
@@ -210,6 +215,7 @@ async def test_nearest_read_on_a_damaged_follower_goes_to_the_leader(tmp_path: P
         await mended(cluster, node_id)
 
 
+@pytest.mark.verify
 async def test_damage_on_every_replica_is_reported(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         await fill(cluster)

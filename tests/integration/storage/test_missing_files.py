@@ -41,6 +41,7 @@ async def serve(folder: Path) -> str:
     return report
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("fault", sampled(FAULTS, quick=["missing", "zeroed"]))
 @pytest.mark.parametrize("stop", sampled(["clean", "kill"], ["kill"]))
 async def test_damaged_file_is_reported_until_it_is_restored(tmp_path: Path, stop: str, fault: str) -> None:

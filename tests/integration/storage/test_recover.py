@@ -67,6 +67,7 @@ def newest(folder: Path, pattern: str) -> Path:
     return max(folder.glob(pattern))
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("fault", sampled(list(FAULTS), ["zeroed"]))
 async def test_salvage_serves_what_it_reports_and_keeps_the_damaged_file(tmp_path: Path, fault: str) -> None:
     await fill(tmp_path / "data", "kill")
@@ -251,6 +252,7 @@ async def test_directory_in_use_foreign_or_without_data_is_refused(tmp_path: Pat
     assert not (tmp_path / "typo").exists()
 
 
+@pytest.mark.verify
 async def test_partitions_that_are_missing_here_do_not_break_offsets_or_dead_letters(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, plait.connect(cluster.addresses) as client:
         dead = await client.queue("dead")

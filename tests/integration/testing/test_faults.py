@@ -94,6 +94,7 @@ def test_disconnects_lose_no_confirmed_message(plait_broker, client):
     assert set(received) == {"a", "b", "c"}
 
 
+@pytest.mark.verify
 def test_clients_continue_after_a_disconnect_and_a_restart(stack, plait_broker):
     clients = [each(stack, plait_broker) for each in (Native, Kafka)]
     now = plait_broker.advance_time(3_600)

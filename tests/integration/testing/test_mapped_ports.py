@@ -113,6 +113,7 @@ def test_an_unusable_address_is_refused_and_changes_nothing(mapped, text):
     assert mapped.advertised() == (HOST, mapped.ports["kafka"])
 
 
+@pytest.mark.verify
 def test_a_restart_keeps_the_address_but_a_new_start_forgets_it(tmp_path):
     with mapped_broker(tmp_path) as mapped:
         mapped.advertise()

@@ -55,6 +55,7 @@ def test_a_fault_for_a_name_that_never_exists_fails_the_test(tmp_path):
         assert f"a fault was injected for {name!r}, but no queue" in output
 
 
+@pytest.mark.verify
 def test_it_lists_backlogs_unacked_messages_dead_letters_and_the_seed(tmp_path):
     (tmp_path / "test_it.py").write_text(FAILING)
     output = run_pytest(tmp_path, PLAIT_USER="developer").stdout

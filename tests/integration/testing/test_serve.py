@@ -90,6 +90,7 @@ def test_a_reset_leaves_only_the_definitions(tmp_path):
     assert "was used with --testing" in refusal(tmp_path)
 
 
+@pytest.mark.verify
 def test_a_reset_replaces_a_topic_that_a_running_client_creates_again(tmp_path):
     (file := tmp_path / "plait.toml").write_text(DEFINITIONS)
     stopped = threading.Event()
@@ -146,6 +147,7 @@ def test_invalid_definitions_are_named(tmp_path, text, cause):
     assert cause in refusal(tmp_path, "--testing", "--testing-definitions", file)
 
 
+@pytest.mark.verify
 @pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
 def test_the_node_example(tmp_path):
     example = ROOT / "examples/testing/node"

@@ -52,6 +52,7 @@ async def prepare(zones):
     return client, topic
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_subscriptions_behind_only_an_aborted_transaction_are_caught_up(zones):
     client, topic = await prepare(zones)
@@ -63,6 +64,7 @@ async def test_subscriptions_behind_only_an_aborted_transaction_are_caught_up(zo
     assert all(each.oldest_age_ms < 10_000 for each in (await overview_of(zones, "events")).subscriptions)
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_an_open_transaction_is_in_flight_and_is_named_as_the_reason(zones):
     client, topic = await prepare(zones)

@@ -1,5 +1,6 @@
 """Readers that name their rack."""
 
+import pytest
 import trio
 
 from gateways.kafka.errors import Code
@@ -126,6 +127,7 @@ async def finish_long_poll(follower):
     return partition.error_code, partition.preferred_read_replica
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_a_client_that_ignores_redirects_is_told_to_refresh_and_then_served(zones):
     _, leader, _ = await prepare(zones)

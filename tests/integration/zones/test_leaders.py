@@ -104,6 +104,7 @@ async def test_a_leader_follows_its_publishers_and_stays_when_they_stop(zones, p
     assert zones.leader("jobs") == distant
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_an_sdk_publisher_without_a_rack_goes_to_the_leader_instead(zones):
     admin = await quick_admin(zones)
@@ -115,6 +116,7 @@ async def test_an_sdk_publisher_without_a_rack_goes_to_the_leader_instead(zones)
     assert zones.leader("jobs") == leader
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_a_kafka_producer_with_outdated_metadata_moves_no_leader(zones):
     admin = await quick_admin(zones)
@@ -142,6 +144,7 @@ async def test_a_drain_of_the_last_active_node_is_refused_at_once(zones):
         await admin.change_node(3, "draining")
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_split_traffic_and_monitoring_move_nothing(zones):
     await quick_admin(zones)
@@ -181,6 +184,7 @@ async def test_a_busy_node_gets_no_leaderships_and_an_overloaded_one_gives_some_
     assert {zones.leader(name) for name in names} == {1, 2, 3}
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_a_pin_outranks_traffic_and_health_outranks_a_pin(zones):
     admin = await quick_admin(zones)
@@ -274,6 +278,7 @@ def without_racks(monkeypatch):
         monkeypatch.setitem(RACKS, node_id, "")
 
 
+@pytest.mark.verify
 @pytest.mark.usefixtures("without_racks")
 @in_zones()
 async def test_without_racks_a_leader_follows_heavy_traffic_to_a_host_with_spare_cpu(zones, monkeypatch):

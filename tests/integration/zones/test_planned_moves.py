@@ -97,6 +97,7 @@ async def test_records_return_at_once_if_a_share_consumer_learns_of_the_move_els
     assert [run.delivery_count for run in (await other.fetch()).acquired_records] == [1]
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_a_share_consumer_that_never_acknowledges_is_sent_on_when_its_lock_ends(zones):
     member, _ = await holding_a_record(zones)
@@ -116,6 +117,7 @@ async def test_a_new_exclusive_consumer_need_not_wait_after_a_move(zones):
             await queue.publish(b"job")
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_a_move_does_not_refill_the_delivery_rate_limit(zones):
     admin = await zones.sdk(1)
@@ -207,6 +209,7 @@ async def test_a_failed_handover_serves_the_held_requests_in_order(zones):
     assert zones.leader("jobs") == leader
 
 
+@pytest.mark.verify
 @in_zones()
 async def test_a_successor_does_not_wait_long_for_a_consumer_that_never_returns(zones, monkeypatch):
     admin = await zones.sdk(1)

@@ -45,6 +45,7 @@ async def move_leaders(zones, rng):
             zones.transfer(name, zones.other_than(zones.leader(name)))
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("is_multi", [False, True])
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), quick=[0]))
 def test_a_pipeline_replies_like_single_commands(seed, is_multi):
@@ -113,6 +114,7 @@ def losing_first_responses():
     return patch.object(RunRpc, "serve", serve_twice)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), quick=[0]))
 def test_a_retried_pipeline_replies_like_single_commands(seed):
     commands = overlapping_commands(random.Random(seed))

@@ -89,6 +89,7 @@ def test_a_node_forwards_to_the_coordinator_after_one_refusal(protocol, authenti
     simulate_zones(scenario, authentication=authentication)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("protocol", [1, 2])
 @in_zones()
 async def test_a_producer_gets_no_error_when_its_coordinators_are_handed_over(zones, protocol):

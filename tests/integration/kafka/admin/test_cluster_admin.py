@@ -99,6 +99,7 @@ def test_a_partition_moves_under_load_and_a_stuck_move_is_cancelled(cluster, nam
         wait_for_placement(raw, name, [1])
 
 
+@pytest.mark.verify
 def test_new_partitions_get_their_assigned_order_even_while_a_node_is_down(cluster, name):
     assigned = [[3, 2, 1], [3, 1, 2], [3, 2, 1], [2, 3, 1], [2, 1, 3]]
     with cluster.nodes[0].raw() as raw:

@@ -129,6 +129,7 @@ def test_an_expired_member_is_removed_and_cannot_reuse_its_id(member):
     assert silent.heartbeat() == silent.join().error_code == Code.UNKNOWN_MEMBER_ID
 
 
+@pytest.mark.verify
 def test_commits_keep_a_session_alive(broker, member, name):
     with broker.native() as client:
         client.topic(name)
@@ -231,6 +232,7 @@ def test_the_sdk_describes_a_classic_group(broker, member, name):
         assert [(each["member"], each["lag"]) for each in partitions] == [("", 0), (only.id, 0)]
 
 
+@pytest.mark.verify
 def test_a_group_needs_read_permission_on_all_its_topics(tmp_path):
     def join(raw, group, topic, instance_id=None):
         protocols = [{"name": "range", "metadata": subscription(topic)}]

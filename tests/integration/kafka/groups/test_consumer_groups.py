@@ -50,6 +50,7 @@ def numbers(response):
     return [number for topic in response.assignment.topic_partitions for number in topic.partitions]
 
 
+@pytest.mark.verify
 def test_members_share_partitions_and_commit(broker, name, consume):
     create(broker, name)
     first = consume(broker, name, name)

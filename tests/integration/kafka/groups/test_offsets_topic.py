@@ -164,6 +164,7 @@ def test_it_is_listed_and_described_but_cannot_be_changed(settings, name):
     assert errors == [KafkaError.TOPIC_EXCEPTION]
 
 
+@pytest.mark.verify
 def test_a_user_sees_only_the_offsets_of_its_namespace_and_topics(tmp_path):
     (tmp_path / "password").write_text("admin-password")
     with running_broker(tmp_path, "--admin-password-file", str(tmp_path / "password")) as broker:
@@ -236,6 +237,7 @@ def test_consoles_can_describe_it_like_any_topic(broker, settings, name):
         assert TOPIC in {each.resource_name for each in resources}
 
 
+@pytest.mark.verify
 def test_a_reader_goes_on_through_a_failover(cluster):
     settings = {"bootstrap.servers": cluster.bootstrap}
     groups = [f"group-{number}" for number in range(8)]

@@ -24,6 +24,7 @@ def with_zstd(batch, data):
     return _with_header(header, data, header.count)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize(
     "codec", ["zstd", *(pytest.param(each, marks=pytest.mark.verify) for each in ("gzip", "lz4", "snappy"))]
 )
@@ -41,6 +42,7 @@ def test_topic_readers_get_every_record(broker, name, codec):
             assert_values(consumer, range(0, COUNT, 10))
 
 
+@pytest.mark.verify
 def test_queue_redelivers_from_an_earlier_section(broker, name):
     with broker.native() as client:
         queue = client.queue(name)

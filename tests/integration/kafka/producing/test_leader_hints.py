@@ -1,5 +1,7 @@
 """Leader hints (KIP-951) in Produce and Fetch responses."""
 
+import pytest
+
 from gateways.kafka.errors import Code
 from gateways.kafka.schemas.fetch import FETCH
 from gateways.kafka.schemas.metadata import METADATA
@@ -55,6 +57,7 @@ def test_only_clients_that_keep_their_order_are_sent_to_the_leader(cluster, name
         wait_until(lambda: produce(idempotent) == fetch(raw) == (Code.NOT_LEADER_OR_FOLLOWER, (-1, -1), []))
 
 
+@pytest.mark.verify
 def test_a_planned_move_never_leaves_a_client_without_a_leader(cluster, name):
     with cluster.native() as client:
         client.topic(name)

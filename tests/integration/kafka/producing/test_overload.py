@@ -46,6 +46,7 @@ def send_and_close(raw, data):
     raw.socket.shutdown(socket.SHUT_WR)
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("acks", sampled([0, 1, -1], quick=[-1]))
 def test_burst_is_stored_once_and_in_order(broker, name, acks):
     settings = {"bootstrap.servers": broker.bootstrap, "acks": acks, "batch.num.messages": 2, "retries": 0}

@@ -184,6 +184,7 @@ def test_a_rate_limit_shows_as_throttle_time(raw, native, name):
     assert wait_until(lambda: raw.call(PRODUCE, 9, **request(name, batch)).throttle_time_ms)
 
 
+@pytest.mark.verify
 def test_an_idempotent_producer_stores_each_record_once_through_a_leader_kill(cluster, name):
     values = [b"%d" % number for number in range(400)]
     with cluster.native() as client:

@@ -165,6 +165,7 @@ def test_a_consumer_group_cannot_be_joined_as_a_share_group(group):
     assert group.raw.call(SHARE_GROUP_HEARTBEAT, 1, **fields).error_code == Code.GROUP_ID_NOT_FOUND
 
 
+@pytest.mark.verify
 def test_offsets_and_configs_survive_a_backup(stack, tmp_path):
     with running_broker(tmp_path / "first") as first:
         group = Group(stack, first.bootstrap, "g")

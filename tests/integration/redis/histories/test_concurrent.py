@@ -188,6 +188,7 @@ async def record(seed, world_random):
     return history, markers
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), quick=[1]))
 def test_redis_could_have_produced_the_history(seed):
     history, markers = run_sim(seed, lambda world_random: record(seed, world_random))
