@@ -41,7 +41,8 @@ PROGRAMS = examples(tests=False)
 
 
 @pytest.mark.parametrize("source", PROGRAMS.values(), ids=PROGRAMS)
-def test_example_runs(source: str, plait_broker: PlaitBroker) -> None:
+def test_example_runs(source: str, plait_broker: PlaitBroker, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)  # an example may write files
     run_as_program(source, plait_broker)
 
 
