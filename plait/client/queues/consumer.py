@@ -303,6 +303,8 @@ class Attachment:
             if self.connection.up:
                 self._postponed.release_all()
                 self._collect()  # this can close an abandoned consumer
+                await self._finish_settlements()
+            if self.connection.up:
                 if not self.closed:
                     self.closed = True  # prevents a second CANCEL while this one waits
                     self.connection.post(self._cancel_request(), lambda _: future.resolve(None))
@@ -310,6 +312,16 @@ class Attachment:
                 for settlement in list(self._in_flight):
                     await settlement.future.wait_done()
         self._close()
+
+    async def _finish_settlements(self) -> None:
+        """While a leader changes, CANCEL could overtake a settlement, and count its message as failed."""
+        if self._in_flight and not self.closed:
+            self._stopped = True
+            self._flow.pause()
+            with anyio.move_on_after(CANCEL_S / 2):
+                for settlement in list(self._in_flight):
+                    await settlement.future.wait_done()
+            self._collect()
 
     def stop(self) -> None:
         """Pause delivery and requeue the prefetched messages. Those already yielded keep their leases."""

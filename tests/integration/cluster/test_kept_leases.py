@@ -10,7 +10,7 @@ from node.broker.consume import attachment
 from plait.client.network import connection
 from plait.client.queues.consumer import Attachment
 from plait.wire.errors import NotLeader
-from replication.runtime.promise import rejected
+from replication.runtime.promise import Promise, rejected
 from tests.integration.simulated_cluster import simulate
 
 LEASE_S = 6
@@ -209,5 +209,22 @@ def test_ack_that_meets_a_redirect_is_sent_again_and_the_other_lease_is_kept(dra
             assert not any(message is second for message in lost)
             await second.ack()
             assert (await queue.backlog()).records == 0
+
+    simulate(0, scenario)
+
+
+def test_closing_a_consumer_does_not_overtake_an_ack_that_looks_for_the_leader(monkeypatch):
+    settle = attachment.Attachment.settle
+
+    def settle_late(self, *arguments):
+        late = Promise()
+        self._proxies[0].call_later(300, lambda: settle(self, *arguments).then(late.complete_from))
+        return late
+
+    async def scenario(world):
+        async with working(world) as (_, _, _, (message,), _):
+            monkeypatch.setattr(attachment.Attachment, "settle", settle_late)
+            message.ack_soon()
+        assert await available(world) == []
 
     simulate(0, scenario)
