@@ -86,7 +86,7 @@ class Relay:
                 )
                 self.problem = ""
             shift.request_turns(destinations, tasks)
-            await anyio.sleep(max(self._poll_s - took_s, min(took_s / POLL_SHARE, WATCH_S) - took_s))
+            await anyio.sleep(max(0, self._poll_s - took_s, min(took_s / POLL_SHARE, WATCH_S) - took_s))
 
     def _on_failure(self, error: BaseException) -> None:
         while isinstance(error, BaseExceptionGroup):

@@ -23,7 +23,7 @@ SQLITE = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 
 @pytest.fixture
 def start_relay(plait_worker, url, monkeypatch):
-    monkeypatch.setattr(relay, "WATCH_S", 0.1)
+    monkeypatch.setattr(relay, "WATCH_S", 1.0)
 
     def start(database=url, app=None):
         app = app or plait.Worker()
