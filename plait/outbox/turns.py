@@ -1,8 +1,8 @@
 """The queue through which the relays of one outbox take turns, and remember what they have sent.
 
 A *turn* is a message in the group of a destination, so one relay at a time has it. The transaction that publishes
-rows also acknowledges the turn and publishes the next one, which lists those rows. Whoever gets that turn deletes
-them before it takes others. A turn without rows is a *request*, which a relay publishes when it sees new rows.
+rows also acknowledges the turn and publishes the next one, which lists those rows. The relay that gets that turn
+deletes them before it takes others. A turn without rows is a *request*, which a relay publishes for new rows.
 
 Rule: each row that is both in Plait and in the table is listed in a turn, and no rows are taken under a request
 while such a turn waits behind it. So no row is sent twice.

@@ -270,7 +270,7 @@ class SessionSubscriptions(GuardedService):
             return audited.follow(guard.localized(self._broker.subscriptions.change(key, name, settings)))
 
     def _may_begin_order(self, topic: str, name: str) -> bool:
-        """A worker that may only read turns the order on, unless somebody has decided that."""
+        """Return whether `ordered` is still unset, in which case a user who may only read can turn it on."""
         names = self._guard.names
         key = names.qualify(topic)
         settings = self._settings_of(key, names.qualify(name))
