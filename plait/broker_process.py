@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from plait.common.child_process import kill_and_reap
+from plait.common.ports import reserved_port
 from plait.wire.addresses import split_address
 
 START_TIMEOUT_S = 60.0
@@ -55,8 +56,8 @@ class BrokerProcess:
         self.address = ""
         self.http = ""  # stays empty if there is no HTTP listener
         self.node_id = 0
-        self._port = port
-        """0 lets the first start pick a port. It is then kept, so that clients can reconnect after a restart."""
+        self._port = port or reserved_port(self)
+        """It is kept, so that clients can reconnect after a restart."""
         self._is_port_picked = port == 0
         self._launched_s = 0.0
         self._has_ended = True
@@ -75,9 +76,8 @@ class BrokerProcess:
         self.folder.mkdir(parents=True, exist_ok=True)
         self.ready_file.unlink(missing_ok=True)
         command = [*self.program, "serve", "--native", f"127.0.0.1:{self._port}"]
-        is_restart_with_http = self.http != ""
-        if self._is_port_picked and is_restart_with_http:
-            command += ["--http", "127.0.0.1:0"]  # as on the first start; the default, `_port` + 2, may be in use
+        if self._is_port_picked:
+            command += ["--http", "127.0.0.1:0"]  # the default, `_port` + 2, may be in use
         command += ["--data", str(self.folder / "data"), "--ready-file", str(self.ready_file), *self.flags, *flags]
         # An interrupt before `self.process` is set would leave a broker that nothing kills.
         with self.log.open("ab") as log, _deferring_interrupts():

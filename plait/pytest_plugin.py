@@ -68,7 +68,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def plait_broker_process(pytestconfig: pytest.Config) -> Iterator[BrokerProcess]:
     """The session's broker process. Most tests should use `plait_broker` instead."""
     with _janitor("plait_broker") as (folder, group):
-        broker = BrokerProcess(folder, _start_timeout_s(pytestconfig), {}, process_group=group)
+        broker = BrokerProcess(folder, _start_timeout_s(pytestconfig), process_group=group)
         try:
             broker.start()
             broker.wait_until_ready()

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import socket
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from plait.common.ports import reserved_port
 from plait.testing.controls import Controls
-from plait.testing.process import LISTENERS, POLL_S, BrokerProcess
+from plait.testing.process import POLL_S, BrokerProcess
 
 if TYPE_CHECKING:
     import plait
@@ -61,15 +60,13 @@ class PlaitCluster(Controls):
     """Three nodes that only this test uses. Its clients use the default namespace."""
 
     def __init__(self, folder: Path, timeout_s: float, seed: int = 0, process_group: int | None = None) -> None:
-        self._reservations: list[socket.socket] = []
-        peers = [self._reserve() for _ in range(NODES)]
+        peers = [f"127.0.0.1:{reserved_port(self)}" for _ in range(NODES)]
         self.nodes: list[ClusterNode] = []
         for number, peer in enumerate(peers, 1):
-            addresses = {name: self._reserve() for name in LISTENERS} | {"peer": peer}
             process = BrokerProcess(
                 folder / f"node-{number}",
                 timeout_s,
-                addresses,
+                f"--peer={peer}",
                 f"--initial={','.join(peers)}",
                 process_group=process_group,
                 shared=folder,
@@ -79,23 +76,6 @@ class PlaitCluster(Controls):
         self.address = ",".join(node.address for node in self.nodes)
         self.kafka_address = ",".join(node.kafka_address for node in self.nodes)
         self._timeout_s = timeout_s
-        if sys.platform != "linux":  # elsewhere, a node cannot listen on a reserved port
-            self._release_ports()
-
-    def _reserve(self) -> str:
-        """Reserve a free port, so that no other program gets it while its node is down.
-
-        The socket is bound but never listens. With SO_REUSEADDR, Linux then still lets the node listen there.
-        """
-        reservation = socket.socket()
-        self._reservations.append(reservation)
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reservation.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{reservation.getsockname()[1]}"
-
-    def _release_ports(self) -> None:
-        for reservation in self._reservations:
-            reservation.close()
 
     def restart(self) -> None:
         """Crash all nodes, and return when they are back on the same ports."""
@@ -109,7 +89,6 @@ class PlaitCluster(Controls):
     def close(self) -> None:
         for node in self.nodes:
             node.kill()
-        self._release_ports()
 
     def connect(self, **options: Any) -> plait.connect:
         """Connect for use with `async with`. Takes the options of `plait.connect`."""

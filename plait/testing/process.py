@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -16,6 +16,7 @@ from urllib.parse import quote
 import pytest
 
 from plait import broker_process
+from plait.common.ports import reserved_port
 from plait.config.data_directory import TESTING_LOGS_VARIABLE
 
 POLL_S = 0.005
@@ -52,12 +53,11 @@ class BrokerProcess:
         self,
         folder: Path,
         timeout_s: float,
-        addresses: Mapping[str, str],
         *flags: str,
         process_group: int | None = None,
         shared: Path | None = None,
     ) -> None:
-        """Listeners that are not in `addresses` get free ports. All nodes of a cluster use one `shared` folder."""
+        """Its listeners get free ports, which a restart keeps. All nodes of a cluster use one `shared` folder."""
         self._process_group = process_group
         self._names_file = (shared or folder / "data") / "testing-names"
         self.timeout_s = timeout_s
@@ -66,9 +66,7 @@ class BrokerProcess:
         program = (sys.executable, "-c", _CHILD, str(os.getpid()))
         variables = {TESTING_LOGS_VARIABLE: str(shared or "")}
         self._broker = broker_process.BrokerProcess(folder, flags, variables, program=program)
-        self._set_addresses(dict.fromkeys(LISTENERS, "127.0.0.1:0") | dict(addresses))
-
-    def _set_addresses(self, addresses: dict[str, str]) -> None:
+        addresses = {name: f"127.0.0.1:{reserved_port(self)}" for name in LISTENERS}
         self._addresses = addresses
         self.address = addresses["native"]
         self.http_address = addresses["http"]
@@ -85,7 +83,6 @@ class BrokerProcess:
 
     def wait_until_ready(self) -> None:
         self._broker.wait_ready(self.timeout_s, "; raise --plait-start-timeout")
-        self._set_addresses(self._addresses | {name: self._broker.ready[name] for name in LISTENERS})
 
     @property
     def is_running(self) -> bool:

@@ -19,6 +19,7 @@ import trio
 
 from plait.broker_process import environment
 from plait.common.child_process import kill_and_reap
+from plait.common.ports import reserve_port
 from tests.chaos.clocks.sitecustomize import OFFSET
 from tests.chaos.disks import Disk
 from tests.integration.clusters import free_port
@@ -43,17 +44,6 @@ class BoxFailed(Exception):
 def free_ports(count: int) -> list[int]:
     """Return unused ports, which no outgoing connection can take while a slow server starts."""
     return [free_port() for _ in range(count)]
-
-
-def reserve_port(port: int = 0) -> socket.socket:
-    """Bind a port that a broker can listen on, but that the kernel gives to no other socket until this one closes.
-
-    A port that is merely free can become the source port of any connection while its node is down.
-    """
-    reservation = socket.socket()
-    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind(("127.0.0.1", port))
-    return reservation
 
 
 _reserved: set[int] = set()

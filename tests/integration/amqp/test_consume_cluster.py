@@ -2,7 +2,6 @@
 
 import asyncio
 import signal
-import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -16,13 +15,12 @@ from node.partition.consuming.orphaned_leases import SILENT_MS
 from node.routing.consumer_proxy import REATTACH_MS
 from tests.integration.amqp.broker import running_broker, wait_until
 from tests.integration.amqp.consume_helpers import Inbox, drain, fill, ready
+from tests.integration.clusters import free_port
 
 
 @pytest.fixture
 def nodes(tmp_path):
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        peers = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
+    peers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
 
     def start(number):
         (folder := tmp_path / str(number)).mkdir()

@@ -12,7 +12,7 @@ from urllib.parse import quote
 import pika
 import pytest
 
-from tests.chaos.boxes import reserve_port
+from plait.common.ports import reserve_port
 from tests.integration.amqp.broker import running_broker
 from tests.integration.amqp.management_scenarios import EVERYTHING, PEEK, SCENARIOS, TAKE, Api
 from tests.integration.auth.logins import ADMIN, password_flags

@@ -1,13 +1,13 @@
 """A MinIO server with one bucket, by default on loopback."""
 
 import os
-import socket
 import subprocess
 from contextlib import suppress
 from urllib.request import ProxyHandler, build_opener
 
 from tests.compare import install
 from tests.integration.amqp.broker import wait_until
+from tests.integration.clusters import free_port
 
 USER, SECRET = "dummy-user", "dummy-secret"
 
@@ -18,8 +18,7 @@ class Minio:
     def __init__(self, folder, host="127.0.0.1"):
         (folder / "data/bucket").mkdir(parents=True)
         self.folder = folder
-        with socket.create_server((host, 0)) as free:
-            self._address = f"{host}:{free.getsockname()[1]}"
+        self._address = f"{host}:{free_port()}"
         self.variables = {
             "AWS_ENDPOINT_URL": f"http://{self._address}",
             "AWS_ACCESS_KEY_ID": USER,

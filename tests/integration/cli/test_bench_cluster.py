@@ -143,7 +143,7 @@ def test_broker_that_is_interrupted_while_it_is_polled_can_be_killed(tmp_path, o
         broker.launch()
         pid, wait = broker.pid, broker.wait_ready
     else:
-        broker = plugin.BrokerProcess(tmp_path, 60, {})
+        broker = plugin.BrokerProcess(tmp_path, 60)
         broker.start()
         pid, wait = broker.process.pid, broker.wait_until_ready
     sys.setprofile(interrupt)

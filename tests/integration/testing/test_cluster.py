@@ -14,6 +14,8 @@ import redis
 
 import plait
 from node.clock.monitor import COMPARE_MS
+from plait.testing.process import BrokerProcess
+from plait.wire.addresses import split_address
 from tests.integration.amqp.broker import wait_until
 from tests.integration.testing.clients import NAME, PROTOCOLS, Amqp, Kafka, Native, Redis, Sqs, polling
 
@@ -179,3 +181,11 @@ def test_messages_survive_a_killed_and_an_isolated_leader(plait_cluster):
     plait_cluster.wait_until_drained("orders")
     with pytest.raises(plait.NotFound):
         plait_cluster.leader("orders", 1)
+
+
+def test_a_broker_that_is_down_keeps_its_ports(tmp_path):
+    """Another test's cluster could otherwise get one of them, and fail to start once the broker is back."""
+    broker = BrokerProcess(tmp_path, 60)
+    for address in (broker.address, broker.http_address, broker.sqs_address):
+        with socket.socket() as other, pytest.raises(OSError, match="in use"):
+            other.bind(split_address(address))
