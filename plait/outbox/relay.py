@@ -43,7 +43,7 @@ class Relay:
         self._client = client
         self._backoff = JitteredBackoff(client._connection.environment.random)
         self._logged_s = -float(REPEAT_LOG_S)
-        self._may_release = anyio.Event()
+        self._recovered = anyio.Event()
         self._backlog = rows.Backlog(oldest_us=None, held_rows=0, refused_rows=0)
         self._checked_s = time.time()
 
@@ -66,7 +66,7 @@ class Relay:
     async def _serve(self) -> None:
         """Ends with the first failure, so that a relay that cannot reach the database gives up its turns."""
         turns = await Turns.open(self._client, await self._transact(rows.outbox_name))
-        shift = _Shift(self._client, self._transact, turns, lambda: self._may_release.set())
+        shift = _Shift(self._client, self._transact, turns, lambda: self._recovered.set())
         async with (
             turns.queue.consume(prefetch=TURNS_MAX, lease_s=LEASE_S) as consumer,
             anyio.create_task_group() as tasks,
@@ -104,15 +104,16 @@ class Relay:
     async def _watch(self) -> None:
         """This needs no broker, so that the metrics show its outage."""
         while True:
-            self._may_release = anyio.Event()
+            is_recovering = self._recovered.is_set()
+            self._recovered = anyio.Event()
             with suppress(Exception):  # `_serve` reports it
                 self._backlog = await self._transact(rows.backlog)
                 self._checked_s = time.time()
                 self._update_metrics()
                 if self._backlog.held_rows:
-                    await self._transact(rows.release)
+                    await self._transact(partial(rows.release, is_recovering))
             with anyio.move_on_after(WATCH_S):
-                await self._may_release.wait()
+                await self._recovered.wait()
 
     async def _report(self) -> None:
         while True:

@@ -55,7 +55,13 @@ WHERE held_ms IS NOT NULL AND error IS NULL AND NOT EXISTS (
 """
 _RELEASE_REFUSED = """
 UPDATE plait_outbox SET held_ms = NULL WHERE id IN (
-    SELECT id FROM plait_outbox WHERE held_ms IS NOT NULL AND error IS NOT NULL ORDER BY held_ms LIMIT :rows
+    SELECT id FROM plait_outbox AS refused
+    WHERE held_ms IS NOT NULL AND error IS NOT NULL AND (:is_recovering OR held_ms <= coalesce((
+        SELECT created_us / 1000 FROM plait_outbox
+        WHERE held_ms IS NULL AND destination BETWEEN refused.destination AND refused.destination
+        ORDER BY destination, id LIMIT 1
+    ), held_ms))
+    ORDER BY held_ms LIMIT :rows
 )
 """
 # The table's statistics are mostly those of an empty table, also while it has a million rows. A deletion must be
@@ -161,11 +167,15 @@ def backlog(database: Database) -> Backlog:
     return Backlog(oldest[0][0] if oldest else None, *counts)
 
 
-def release(database: Database) -> None:
-    """Make some refused rows pending again, and all rows that followed one that is gone."""
+def release(is_recovering: bool, database: Database) -> None:
+    """Make some refused rows pending again, and all rows that followed one that is gone.
+
+    A refused row waits for the rows that were pending when it was refused, so that retries cannot starve them. It
+    does not wait if `is_recovering`, which means that the last retry has succeeded.
+    """
     _configure(database)
     database.execute(_RELEASE_FOLLOWERS)
-    database.execute(_RELEASE_REFUSED, rows=RETRIED_ROWS_MAX)
+    database.execute(_RELEASE_REFUSED, rows=RETRIED_ROWS_MAX, is_recovering=is_recovering)
 
 
 def _configure(database: Database) -> None:

@@ -3,6 +3,7 @@
 import logging
 import re
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import anyio
@@ -23,7 +24,7 @@ SQLITE = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 
 @pytest.fixture
 def start_relay(plait_worker, url, monkeypatch):
-    monkeypatch.setattr(relay, "WATCH_S", 1.0)
+    monkeypatch.setattr(relay, "WATCH_S", 0.1)
 
     def start(database=url, app=None):
         app = app or plait.Worker()
@@ -151,6 +152,18 @@ def test_a_refused_row_is_kept_and_reported_and_holds_up_only_its_key(engine, cl
     until(lambda: gauge(engine, "refused_rows") == gauge(engine, "oldest_row_age_seconds") == 0)
 
 
+def test_slow_retries_of_refused_rows_do_not_starve_other_rows(engine, client, start_relay, monkeypatch):
+    client.topic("orders", max_record_bytes=1_000)
+    publish(engine, *["x" * 2_000] * 3, key=None)
+    refuse = rows.refuse
+    monkeypatch.setattr(rows, "refuse", lambda *given: time.sleep(3 * relay.WATCH_S) or refuse(*given))
+    start_relay()
+    until(lambda: gauge(engine, "refused_rows"))
+    for number in range(3):
+        publish(engine, str(number), key=None)
+        assert stored(client, engine, left=3)[number:] == [str(number)]
+
+
 def test_many_refused_rows_cost_one_failed_transaction(engine, client, start_relay, monkeypatch):
     client.topic("orders", max_record_bytes=1_000)
     with engine.begin() as connection:
@@ -160,7 +173,7 @@ def test_many_refused_rows_cost_one_failed_transaction(engine, client, start_rel
             outbox.publish(connection, "orders", str(number), key="good")
     commit, sizes = sender.Sender._commit, []
     monkeypatch.setattr(sender.Sender, "_commit", lambda *given: sizes.append(len(given[-1])) or commit(*given))
-    monkeypatch.setattr(rows, "release", lambda database: None)
+    monkeypatch.setattr(rows, "release", lambda *_: None)
     start_relay()
     assert stored(client, engine, left=100) == [str(number) for number in range(50)]
     assert sizes == [150, 50]
