@@ -27,14 +27,10 @@ def group_by_key(window: InflightWindow, runs: Sequence[KeyRun]) -> None:
     if not runs:
         return
     attributes = window.own_attributes()
-    untouched_from = window.end
     _, highest, _ = runs[-1]
     window.track_through(highest)
     for first, last, key in runs:
         ordering = _ordering_of(key)
-        if first >= untouched_from:
-            attributes.add_ordering(first, last, ordering)
-            continue
         for low, high, state in window.runs(first, last):
             if state.kind == DEAD_LETTER_PENDING:
                 continue

@@ -30,6 +30,7 @@ from plait.client.publishing.accumulator import (
 from plait.client.publishing.bulk import Encoded, Publishable, check_many, encode_all, encode_one
 from plait.client.publishing.pool import AccumulatorPool
 from plait.client.publishing.producer import Producer
+from plait.client.publishing.record_rules import RecordRules
 from plait.client.runtime.durations import Duration, seconds
 from plait.wire.errors import BadRequest, NotFound, PlaitError, RecordTooLarge, SettingInvalid
 
@@ -112,6 +113,10 @@ class Destination:
         self._client = client
         self._connection = client._connection
         self._accumulators = client._accumulators
+
+    def _record_rules(self) -> RecordRules:
+        welcome = self._connection.welcome
+        return RecordRules.from_settings(self.settings, welcome.limits if welcome else {})
 
     async def publish(
         self,

@@ -15,7 +15,6 @@ import anyio
 
 from plait.client.client import Client
 from plait.client.messages.types import HeaderPairs, Leased, header_pairs
-from plait.client.publishing.record_rules import RecordRules
 from plait.client.queues.consumer import Consumer
 from plait.client.queues.queue import Queue
 from plait.client.runtime.backoff import JitteredBackoff
@@ -138,8 +137,7 @@ class Sender:
         self._rows_max = max(1, len(failed) // SHRINK_FACTOR)
 
     def _invalid_rows(self, destination: Queue | Topic, taken: list[Row]) -> dict[Row, PlaitError]:
-        welcome = self._client._connection.welcome
-        rules = RecordRules.from_settings(destination.settings, welcome.limits if welcome else {})
+        rules = destination._record_rules()
         errors: dict[Row, PlaitError] = {}
         for row in taken:
             try:

@@ -143,8 +143,7 @@ async def _publish_one(
 
 async def _publish_file(destination: Queue | Topic, file: InputFile, options: Options) -> None:
     started = time.perf_counter()
-    welcome = destination._connection.welcome  # the broker's handshake response
-    rules = RecordRules.from_settings(destination.settings, welcome.limits if welcome else {})
+    rules = destination._record_rules()
     async with destination.producer(batch_bytes=file.batch_bytes) as producer:
         count = await FilePublisher(producer, rules, file).run()
     seconds = time.perf_counter() - started

@@ -28,7 +28,6 @@ from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit
 from plait.cli.common.session import interruptible, interrupting_signals, usage_error, with_client
 from plait.client.publishing.accumulator import HEADER_RECORDS_MAX, record_size
-from plait.client.publishing.record_rules import RecordRules
 from plait.common.exit_codes import print_error
 from plait.common.plural import plural
 from plait.common.progress import Progress
@@ -162,8 +161,7 @@ class Importer:
 
     async def _check_file(self, descriptor: int) -> int:
         """Return the number of messages to store. Raises LineInvalid."""
-        welcome = self._client._connection.welcome
-        rules = RecordRules.from_settings(self._queue.settings, welcome.limits if welcome else {})
+        rules = self._queue._record_rules()
         reader = self._read(descriptor)
         count = 0
         last_line = 0

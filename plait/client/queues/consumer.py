@@ -270,15 +270,14 @@ class Attachment:
         try:
             await settlement.confirmed(offset)
         except PlaitError as error:
-            if error.details.get("reason") != FEATURE_LEVEL:
+            if error.reason != FEATURE_LEVEL:
                 raise
 
     async def flush(self) -> None:
         """Wait until all acks, nacks and rejects are confirmed. Raises the errors of `*_soon` calls."""
         self.connection.check_usable()
         self._collect()
-        for settlement in list(self._in_flight):
-            await settlement.future.wait_done()
+        await self._wait_for_settlements()
         lost, self.tracker.lost_records = self.tracker.lost_records, 0
         failure, self.failure = self.failure, None
         if failure is not None:
@@ -295,33 +294,40 @@ class Attachment:
         """Send pending acks, nacks and rejects, requeue the remaining messages and stop delivery."""
         if self.closed:
             return
-        future: Future[None] = Future()
         with anyio.move_on_after(CANCEL_S):
             with suppress(PlaitError):
                 while self._gap is not None:  # only the next connection can settle and requeue kept messages
                     await self.wait()
-            if self.connection.up:
-                self._postponed.release_all()
-                self._collect()  # this can close an abandoned consumer
-                await self._finish_settlements()
-            if self.connection.up:
-                if not self.closed:
-                    self.closed = True  # prevents a second CANCEL while this one waits
-                    self.connection.post(self._cancel_request(), lambda _: future.resolve(None))
-                    await future.wait_done()
-                for settlement in list(self._in_flight):
-                    await settlement.future.wait_done()
+            await self._finish_settlements()
+            await self._send_cancel()
         self._close()
 
     async def _finish_settlements(self) -> None:
         """While a leader changes, CANCEL could overtake a settlement, and count its message as failed."""
+        if not self.connection.up:
+            return
+        self._postponed.release_all()
+        self._collect()  # this can close an abandoned consumer
         if self._in_flight and not self.closed:
             self._stopped = True
             self._flow.pause()
             with anyio.move_on_after(CANCEL_S / 2):
-                for settlement in list(self._in_flight):
-                    await settlement.future.wait_done()
+                await self._wait_for_settlements()
             self._collect()
+
+    async def _send_cancel(self) -> None:
+        if not self.connection.up:
+            return
+        if not self.closed:
+            self.closed = True  # prevents a second CANCEL while this one waits
+            future: Future[None] = Future()
+            self.connection.post(self._cancel_request(), lambda _: future.resolve(None))
+            await future.wait_done()
+        await self._wait_for_settlements()
+
+    async def _wait_for_settlements(self) -> None:
+        for settlement in list(self._in_flight):
+            await settlement.future.wait_done()
 
     def stop(self) -> None:
         """Pause delivery and requeue the prefetched messages. Those already yielded keep their leases."""

@@ -262,7 +262,7 @@ def _how_to_change(selection: Selection, unfinished: list[str]) -> str:
 
 def _incomplete(error: PlaitError) -> PlaitError:
     """Reword an error to say that the restore is incomplete. If it is transient, add the advice to resume."""
-    if error.details.get("reason") == FEATURE_LEVEL:  # the cluster refuses even the first write
+    if error.reason == FEATURE_LEVEL:  # the cluster refuses even the first write
         return Unavailable(f"the restore was refused: {error.message}, and then run it again")
     if isinstance(error, TimedOut | OutcomeUnknown):
         return Unavailable("the restore is incomplete, because the cluster did not answer; run it again to resume")
