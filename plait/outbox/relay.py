@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -22,6 +23,8 @@ from plait.outbox.turns import Turn, Turns
 POLL_S = 0.01
 POLL_SHARE = 0.2
 """The most of its time that a relay spends asking a slow database for new rows."""
+SLOW_POLLS = 10
+"""A database counts as slow after this many slow polls in a row."""
 REQUEST_AGAIN_S = 0.25
 """How often a relay checks that a destination with rows still has a turn."""
 WATCH_S = 5.0
@@ -76,6 +79,7 @@ class Relay:
                 tasks.start_soon(shift.take_turn, consumer, message)
 
     async def _poll(self, shift: _Shift, tasks: TaskGroup) -> None:
+        durations_s: deque[float] = deque(maxlen=SLOW_POLLS)
         while True:
             began_s = anyio.current_time()
             destinations = await self._transact(rows.pending_destinations)
@@ -86,7 +90,9 @@ class Relay:
                 )
                 self.problem = ""
             shift.request_turns(destinations, tasks)
-            await anyio.sleep(max(0, self._poll_s - took_s, min(took_s / POLL_SHARE, WATCH_S) - took_s))
+            durations_s.append(took_s)
+            interval_s = max(self._poll_s, min(min(durations_s) / POLL_SHARE, WATCH_S))
+            await anyio.sleep(max(0, interval_s - took_s))
 
     def _on_failure(self, error: BaseException) -> None:
         while isinstance(error, BaseExceptionGroup):
