@@ -23,7 +23,7 @@ import math
 import operator
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -293,8 +293,8 @@ class Accumulator:
         batch = buffer.open
         if batch is not None:
             is_full = batch.size_bytes + size_bytes > self.options.batch_bytes
-            if not is_full and headers and batch.count >= JOB_RECORDS_MAX:
-                is_full = self._has_too_many(batch.count, dict(headers))
+            if not is_full and headers:
+                is_full = self._has_too_many(batch.count, headers)
             if is_full:
                 self._close(buffer, batch)
                 self._pump(buffer)
@@ -312,11 +312,11 @@ class Accumulator:
             self.sticky = batch if batch.builder is None else None
         return batch, batch.count - 1
 
-    def _has_too_many(self, records: int, headers: Mapping[str, object]) -> bool:
+    def _has_too_many(self, records: int, headers: Sequence[tuple[str, Any]]) -> bool:
         """Return whether a batch with this many records refuses a further one with these headers."""
-        if TASK in headers:
-            return records >= JOB_RECORDS_MAX
-        return records >= HEADER_RECORDS_MAX and (self.options.group_by_priority or DEDUP in headers)
+        if records >= JOB_RECORDS_MAX and TASK in dict(headers):
+            return True
+        return records >= HEADER_RECORDS_MAX and (self.options.group_by_priority or DEDUP in dict(headers))
 
     def take_values(self, records: deque[Any]) -> None:
         """Move the leading `bytes` items of `records` into the `sticky` batch while they fit."""
