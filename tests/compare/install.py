@@ -174,16 +174,16 @@ def wheel(python: Path) -> Path:
     return next(folder.glob("*.whl"))
 
 
-def venv(python: Path, wheel: Path) -> Path:
+def venv(python: Path, wheel: Path, clients: tuple[str, ...] = CLIENTS) -> Path:
     """Return the interpreter of a virtual environment that holds the wheel and the peers' clients."""
     constraints = ROOT / "constraints.txt"
     folder = (
-        cache() / "venvs" / _digest(python, wheel.read_bytes(), constraints.read_bytes(), str(CLIENTS).encode())
+        cache() / "venvs" / _digest(python, wheel.read_bytes(), constraints.read_bytes(), str(clients).encode())
     )
     if not (folder / "complete").exists():
         print(f"installing {wheel.name} and the clients", file=sys.stderr)
         run(python, "-m", "venv", "--clear", folder)
-        run(folder / "bin/python", "-m", "pip", "install", "--constraint", constraints, wheel, *CLIENTS)
+        run(folder / "bin/python", "-m", "pip", "install", "--constraint", constraints, wheel, *clients)
         (folder / "complete").touch()
     return folder / "bin/python"
 

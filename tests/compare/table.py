@@ -38,22 +38,22 @@ def workload_header(peer: str, ours: str = "Plait", *, zones: bool = False) -> s
     figures += ("On the busiest node, µs", "MB per node")
     if zones:
         figures += ("Bytes between zones per message",)
-    return _header(f"{ours} / {peer}", "Nodes", *figures)
+    return header(f"{ours} / {peer}", "Nodes", *figures)
 
 
 def workload_row(title: str, nodes: int, plait: Result, peer: Result, *, zones: bool = False) -> str:
     zone_cells = [_pair(plait.zone_bytes, peer.zone_bytes, digits=3)] if zones else []
-    return _row(
+    return row(
         title,
         str(nodes),
         _pair(plait.rate, peer.rate),
-        f"**{_number(plait.rate / peer.rate)}**{_spread(plait, peer)}" if plait.rate and peer.rate else "-",
+        f"**{number(plait.rate / peer.rate)}**{_spread(plait, peer)}" if plait.rate and peer.rate else "-",
         _pair(plait.p50_s, peer.p50_s, 1e3),
         _pair(plait.p99_s, peer.p99_s, 1e3),
         _pair(plait.cpu_s, peer.cpu_s, 1e6)
         if plait.rate
         else f"{_pair(plait.cores, peer.cores, 100)} % of a core",
-        _number(plait.cpu_s / peer.cpu_s) if plait.cpu_s and peer.cpu_s else "-",
+        number(plait.cpu_s / peer.cpu_s) if plait.cpu_s and peer.cpu_s else "-",
         _pair(plait.busiest_cpu_s, peer.busiest_cpu_s, 1e6),
         _pair(plait.memory_bytes, peer.memory_bytes, 1e-6),
         *zone_cells,
@@ -61,27 +61,27 @@ def workload_row(title: str, nodes: int, plait: Result, peer: Result, *, zones: 
 
 
 def startup_header() -> str:
-    return _header("Empty cluster", "Nodes", "Start time, s", "Ratio", "Idle MB per node", "Ratio")
+    return header("Empty cluster", "Nodes", "Start time, s", "Ratio", "Idle MB per node", "Ratio")
 
 
 def startup_row(title: str, nodes: int, plait: Startup, peer: Startup) -> str:
-    return _row(
+    return row(
         f"Plait / {title}",
         str(nodes),
         _pair(plait.elapsed_s, peer.elapsed_s),
-        _number(plait.elapsed_s / peer.elapsed_s),
+        number(plait.elapsed_s / peer.elapsed_s),
         _pair(plait.idle_bytes, peer.idle_bytes, 1e-6),
-        _number(plait.idle_bytes / peer.idle_bytes),
+        number(plait.idle_bytes / peer.idle_bytes),
     )
 
 
 def _pair(plait: float | None, peer: float | None, scale: float = 1, digits: int = 2) -> str:
     if plait is None or peer is None:
         return "-"
-    return f"{_number(plait * scale, digits)} / {_number(peer * scale, digits)}"
+    return f"{number(plait * scale, digits)} / {number(peer * scale, digits)}"
 
 
-def _number(value: float, digits: int = 2) -> str:
+def number(value: float, digits: int = 2) -> str:
     """Round to significant digits. No more than two of a timing repeat between runs."""
     return f"{Decimal(f'{value:.{digits - 1}e}'):,f}"
 
@@ -89,12 +89,12 @@ def _number(value: float, digits: int = 2) -> str:
 def _spread(plait: Result, peer: Result) -> str:
     """Return the lowest and highest ratio of a round to the peer's neighbouring round."""
     ratios = [ours / theirs for ours, theirs in zip(plait.rates, peer.rates, strict=False)]
-    return f" ({_number(min(ratios))} to {_number(max(ratios))})" if len(ratios) > 1 else ""
+    return f" ({number(min(ratios))} to {number(max(ratios))})" if len(ratios) > 1 else ""
 
 
-def _header(*titles: str) -> str:
-    return f"{_row(*titles)}\n|-|{'-:|' * (len(titles) - 1)}"
+def header(*titles: str) -> str:
+    return f"{row(*titles)}\n|-|{'-:|' * (len(titles) - 1)}"
 
 
-def _row(*cells: str) -> str:
+def row(*cells: str) -> str:
     return f"| {' | '.join(cells)} |"

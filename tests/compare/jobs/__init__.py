@@ -1,0 +1,1 @@
+"""Compares whole job stacks: a library, its worker and its broker."""
