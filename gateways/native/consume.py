@@ -202,11 +202,23 @@ class SessionConsumers:
 
     def flow(self, request: core.Flow) -> None:
         """Pause or resume deliveries of further records to a consumer. Raises NotFound for an unknown tag."""
-        attachment = self._find(request.tag).attachment
-        if attachment is None:
-            raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was done")
+        attachment = self._attachment_of(request.tag)
         attachment.throttle(request.throttled)
         self._session.write_buffer.append(responses.ok(request.correlation))
+
+    def change_prefetch(self, request: core.ChangePrefetch) -> None:
+        """Raises BadRequest, or NotFound for an unknown tag."""
+        limit = self._session.limits.prefetch_records_max
+        if not 1 <= request.prefetch <= limit:
+            raise BadRequest(f"CHANGE_PREFETCH: prefetch must be from 1 to {limit}; nothing was done")
+        self._attachment_of(request.tag).set_prefetch(request.prefetch)
+        self._session.write_buffer.append(responses.ok(request.correlation))
+
+    def _attachment_of(self, tag: int) -> Attachment:
+        attachment = self._find(tag).attachment
+        if attachment is None:
+            raise NotFound(f"the consumer with tag {tag} is not attached yet; nothing was done")
+        return attachment
 
     def claim(self, request: Claim) -> None:
         """Move records leased to other consumers to the consumer `request.tag`. Raises Unavailable."""

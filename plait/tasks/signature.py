@@ -42,7 +42,11 @@ class Signature:
         self._types: dict[str, Any] = {}
         self._job_results: dict[str, Any] = {}
         """For each parameter that takes a list of jobs, the type of their results."""
-        for parameter in self._signature.parameters.values():
+        parameters = self._signature.parameters.values()
+        self._positional = [each.name for each in parameters if each.kind is not each.KEYWORD_ONLY]
+        self._required = [each.name for each in parameters if each.default is each.empty]
+        self._defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
+        for parameter in parameters:
             self._add_parameter(parameter, self._resolve(function, parameter.annotation, scope, parameter.name))
         self.result_type = self._resolve(function, self._signature.return_annotation, scope, "return")
         self._check_decodable(self.result_type, "its result")
@@ -59,20 +63,19 @@ class Signature:
             raise TypeError(f"{self._name}(): {error}") from None
         return msgspec.json.encode({name: self._encode_one(name, value) for name, value in arguments.items()})
 
-    def decode(self, data: bytes, link: Link) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    def decode(self, data: bytes, link: Link) -> tuple[list[Any], dict[str, Any]]:
         """Return the positional and the keyword arguments. Raises ValueError if they do not fit."""
         try:
             encoded = _split(data)
         except (msgspec.DecodeError, RecursionError) as error:
             raise ValueError(f"the message is not a JSON object: {error}") from None
-        for name, parameter in self._signature.parameters.items():
-            if name not in encoded and parameter.default is parameter.empty:
+        for name in self._required:
+            if name not in encoded:
                 raise ValueError(f"the argument {name!r} is missing")
-        bound = self._signature.bind_partial()
+        values = self._defaults.copy()
         for name, raw in encoded.items():
-            bound.arguments[name] = self._decode_one(name, bytes(raw), link)
-        bound.apply_defaults()
-        return bound.args, bound.kwargs
+            values[name] = self._decode_one(name, bytes(raw), link)
+        return [values.pop(name) for name in self._positional], values
 
     def _encode_one(self, name: str, value: Any) -> msgspec.Raw:
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Literal
@@ -22,7 +22,7 @@ PROGRESS_BYTES_MAX = 1_024
 class Attempt:
     """One call of a handler. Middleware gets it, and so does a parameter annotated `plait.Attempt`."""
 
-    __slots__ = ("_on_progress", "_overdue", "_stopped", "handler", "message", "number", "source", "stop_reason")
+    __slots__ = ("_on_progress", "_overdue", "_sleepers", "handler", "message", "number", "source", "stop_reason")
 
     def __init__(self, handler: str, source: str, message: Received, number: int) -> None:
         self.handler = handler
@@ -37,12 +37,12 @@ class Attempt:
         """Why the attempt was stopped, if it was. Its result is then ignored."""
         self._overdue: StopReason | None = None
         self._on_progress: Callable[[str], None] | None = None
-        self._stopped = threading.Event()
+        self._sleepers: list[threading.Event] = []
 
     @property
     def task(self) -> str:
         """The task that the message names, or "" if it is not a job."""
-        return task_of(self.message)
+        return task_in(self.message._record.headers)
 
     @property
     def job_id(self) -> str:
@@ -87,16 +87,25 @@ class Attempt:
 
     def wait_for_stop(self, timeout_s: Duration) -> bool:
         """Block for `timeout_s` seconds, or until the handler should stop. Return whether it should."""
-        return self._stopped.wait(seconds(timeout_s)) and self.should_stop
+        stopped = threading.Event()
+        self._sleepers.append(stopped)
+        try:
+            return self.should_stop or (stopped.wait(seconds(timeout_s)) and self.should_stop)
+        finally:
+            self._sleepers.remove(stopped)
 
     def _mark_overdue(self, reason: StopReason) -> None:
         """A handler that finishes without noticing has still done its job."""
         self._overdue = "cancelled" if self._overdue == "cancelled" else reason
-        self._stopped.set()
+        self._wake_sleepers()
 
     def _stop(self, reason: StopReason) -> None:
         self.stop_reason = self.stop_reason or reason
-        self._stopped.set()
+        self._wake_sleepers()
+
+    def _wake_sleepers(self) -> None:
+        for stopped in self._sleepers.copy():
+            stopped.set()
 
     def _check_not_stopped(self) -> None:
         if self.stop_reason is not None:
@@ -123,8 +132,8 @@ def current_attempt() -> Attempt:
     return _running.get() or Attempt("", "", Received(Record(0, 0, None, b""), 0), 1)
 
 
-def task_of(message: Received) -> str:
-    for name, value in message._record.headers:
+def task_in(headers: Iterable[tuple[str, bytes | None]]) -> str:
+    for name, value in headers:
         if name == TASK:
             return (value or b"").decode(errors="replace")
     return ""

@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-import anyio
+from plait.client.runtime.event_loop import new_event
 
 
 class Call:
@@ -17,7 +17,7 @@ class Call:
 
     def __init__(self, *, is_in_thread: bool) -> None:
         self.is_in_thread = is_in_thread
-        self.ended = anyio.Event()
+        self.ended = new_event()
         self.on_end: Callable[[], None] | None = None
         self.thread_id = 0
         self.value: Any = None

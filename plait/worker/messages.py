@@ -12,6 +12,8 @@ from plait.client.messages.types import Leased, Message, Received
 from plait.client.messages.values import JSON
 from plait.client.runtime.durations import Duration
 from plait.client.transaction import Transaction
+from plait.wire.headers.delivery import REPLY_TO
+from plait.worker.attempt import task_in
 
 
 class Refusal(NamedTuple):
@@ -26,10 +28,21 @@ class Refusal(NamedTuple):
 class HandlerMessage(Leased):
     """Records `nack` and `reject` when they are called, so that a forgotten `await` cannot end in an ack."""
 
-    __slots__ = ("has_attempt_ended", "is_left_to_transaction", "refusal", "transaction", "was_aborted")
+    __slots__ = (
+        "has_attempt_ended",
+        "is_left_to_transaction",
+        "is_request",
+        "refusal",
+        "task",
+        "transaction",
+        "was_aborted",
+    )
 
     def __init__(self, message: Leased) -> None:
         super().__init__(message._record, message.lease)
+        headers = self._record.headers  # each access decodes them
+        self.task = task_in(headers) if headers else ""
+        self.is_request = bool(headers and dict(headers).get(REPLY_TO))
         self.refusal: Refusal | None = None
         self.was_aborted = False
         """Whether a transaction that was to acknowledge the message has aborted."""

@@ -22,7 +22,7 @@ from plait.wire.errors import BadRequest, PlaitError, RecordTooLarge
 from plait.wire.headers.dead_letters import shorten_error
 from plait.wire.jobs import NOT_STARTED_MS
 from plait.worker import job_records
-from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject, Stopped, task_of
+from plait.worker.attempt import NotStarted, NotUnderstood, Postpone, Reject, Stopped
 from plait.worker.decode_grace import DecodeGrace
 from plait.worker.failures import application_traceback, summary
 from plait.worker.hooks import HandlerFailure
@@ -68,9 +68,9 @@ class Outcomes:
             )
         self.max_attempts = limit
 
-    def time_left_s(self, message: Leased) -> float:
+    def time_left_s(self, message: HandlerMessage) -> float:
         """Return how much longer a requester waits, by the local clock. Infinite if this is not a request."""
-        ttl_ms = message.delivery.ttl_ms if message.reply_to and isinstance(self.source, QueueSource) else None
+        ttl_ms = message.delivery.ttl_ms if message.is_request and isinstance(self.source, QueueSource) else None
         return (message.timestamp_ms + ttl_ms - self._environment.wall_ms()) / 1000 if ttl_ms else math.inf
 
     def describe(self, message: Leased) -> str:
@@ -105,7 +105,7 @@ class Outcomes:
                 record = job_records.success(result, *self._record_fields(run))
             except ValueError as error:
                 return await self.on_failure(run, Reject(f"cannot store the result: {error}"))
-        if run.message.reply_to:
+        if run.message.is_request:
             try:
                 await self.client._replies.reply(run.message, reply_of(result))
             except (TypeError, ValueError, RecordTooLarge) as error:
@@ -114,7 +114,7 @@ class Outcomes:
         return "done"
 
     def _is_job(self, run: Run) -> bool:
-        return self._runs_jobs and bool(task_of(run.message))
+        return self._runs_jobs and bool(run.message.task)
 
     def _record_fields(self, run: Run) -> tuple[int, int]:
         """Return when the attempt began, in Unix milliseconds, and the most that its record may have."""
@@ -155,7 +155,7 @@ class Outcomes:
             await run.consumer.postpone(message, error.delay_s)
             return "interrupted"
         delay_s = error.delay_s if isinstance(error, Postpone) else None
-        if isinstance(error, NotUnderstood) and not message.reply_to:  # a requester gets the error at once
+        if isinstance(error, NotUnderstood) and not message.is_request:  # a requester gets the error at once
             position = message.partition, message.offset
             is_new = not self._decode_grace.has_seen(position)
             delay_s = self._decode_grace.delay_s(position, anyio.current_time())
@@ -169,7 +169,7 @@ class Outcomes:
 
     async def _postpone(self, run: Run, delay_s: float) -> Outcome:
         sent_s = time.monotonic()
-        if not run.message.reply_to:
+        if not run.message.is_request:
             delay_s = self._pacing.delay_s(delay_s, sent_s)
         await run.consumer.postpone(run.message, delay_s)
         round_trip_s = time.monotonic() - sent_s  # the next delivery takes about as long again

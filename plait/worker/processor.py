@@ -16,18 +16,20 @@ from plait.worker.outcomes import Outcomes
 from plait.worker.progress import ProgressThrottle
 from plait.worker.registry import Plan
 from plait.worker.run import Run, Surroundings
+from plait.worker.slots import Slots
 from plait.worker.stopper import Stopper
 from plait.worker.tasks import unknown_task
 
 
 class Processor:
     def __init__(
-        self, around: Surroundings, plan: Plan, outcomes: Outcomes, middleware: Middleware, executor: Executor
+        self, around: Surroundings, plan: Plan, slots: Slots, middleware: Middleware, executor: Executor
     ) -> None:
         registration = plan.registration
         self.name = plan.handler.name
         self.source = registration.source
-        self.outcomes = outcomes
+        self.outcomes = Outcomes(around, registration, slots.count)
+        self._slots = slots
         self._around = around
         self._task_name = registration.task_name
         self._timeout_s = registration.policy.timeout_s
@@ -71,6 +73,7 @@ class Processor:
                 free_variables(error)
         if attempt.stop_reason is not None:
             return await self._on_stopped(run, attempt, stopper)
+        self._slots.on_returned(run)
         return await self.outcomes.on_return(run, result)
 
     async def _call(self, run: Run, attempt: Attempt, stopper: Stopper) -> Any:

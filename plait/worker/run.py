@@ -20,7 +20,7 @@ from plait.worker.threads import Threads
 
 @dataclass(slots=True)
 class Run:
-    """A delivery that has a slot."""
+    """A delivery, from when it gets a slot until it is settled."""
 
     consumer: Consumer
     message: HandlerMessage
@@ -29,6 +29,7 @@ class Run:
     """The number of the attempt."""
     crashes: int = 0
     """The deliveries in a row before this one that ended in a crash or a lease timeout."""
+    has_slot: bool = True
     is_exhausted: bool = False
     is_attempted: bool = False
     calls: list[Call] = field(default_factory=list)

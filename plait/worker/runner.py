@@ -8,12 +8,10 @@ from contextlib import suppress
 import anyio
 
 from plait.client.messages.leases import lease_lost
-from plait.client.messages.types import Leased
 from plait.client.queues.consumer import Consumer
 from plait.client.runtime.backoff import JitteredBackoff
 from plait.wire.errors import LeaseLost, NotFound, PlaitError, Unavailable
 from plait.wire.native.features import ISOLATION_CRASHES_MIN
-from plait.worker.attempt import task_of
 from plait.worker.isolation import Isolation
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage
@@ -110,24 +108,25 @@ class Runner:
     async def _take_next(self, consumer: Consumer) -> HandlerMessage:
         await self.slots.reserve()
         try:
-            message = HandlerMessage(await self._next(consumer))
+            message = await self._next(consumer)
         except BaseException:
             self.slots.cancel_reservation()
             raise
         self.slots.take()
         return message
 
-    async def _next(self, consumer: Consumer) -> Leased:
+    async def _next(self, consumer: Consumer) -> HandlerMessage:
         """Return the next message, skipping requests that expired in the prefetch buffer."""
         while ready := consumer.take_ready(1):
-            if self._outcomes.time_left_s(ready[0]) > 0 or ready[0].offset == self._released:
-                return ready[0]
+            message = HandlerMessage(ready[0])
+            if self._outcomes.time_left_s(message) > 0 or message.offset == self._released:
+                return message
             # The broker's clock decides. If it delivers the request again, the request has not expired.
-            self._released = ready[0].offset
-            consumer.release_soon(ready[0])
+            self._released = message.offset
+            consumer.release_soon(message)
         while True:
             try:
-                return await anext(consumer)
+                return HandlerMessage(await anext(consumer))
             except Unavailable as error:  # the consumer reattaches by itself
                 logger.warning("Cannot consume %s; waiting for the broker: %s", self._source, error)
                 await self._client._connection.wait_until_up(math.inf)
@@ -151,7 +150,7 @@ class Runner:
                     await run.consumer.postpone(message, BUSY_DELAY_S)
         finally:
             run.consumer.release_soon(message)  # if cancelled before settling: not the message's failure
-            self.slots.give_back(message, run.calls)
+            self.slots.give_back(run)
 
     async def _run_once_here(self, run: Run) -> None:
         """Postpone a message whose earlier attempt still runs in this worker."""
@@ -167,7 +166,7 @@ class Runner:
 
     async def _run_fairly(self, run: Run) -> None:
         message = run.message
-        processor = self._tasks.get(task_of(message), self.processor) if self._tasks else self.processor
+        processor = self._tasks.get(message.task, self.processor)
         outcomes = processor.outcomes
         if message.deliveries > 1:  # the broker knows which deliveries ended through no fault of the message
             page = await self._declared.browsable.peek(1, partition=message.partition, from_offset=message.offset)

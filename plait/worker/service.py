@@ -23,7 +23,6 @@ from plait.worker.isolation import Isolation
 from plait.worker.logs import logger
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.middleware import Middleware
-from plait.worker.outcomes import Outcomes
 from plait.worker.processor import Processor
 from plait.worker.registry import Plan, Registry
 from plait.worker.run import Surroundings
@@ -183,7 +182,7 @@ class Service:
         executor: Executor = partial(run_here, plan.handler, middleware, self._threads)
         if plan.is_pooled and self._pool is not None:
             executor = partial(self._pool.run, registration.key)
-        return Processor(around, plan, Outcomes(around, registration, slots.count), middleware, executor)
+        return Processor(around, plan, slots, middleware, executor)
 
     async def _run_handlers(self) -> None:
         async with AsyncExitStack() as stack:

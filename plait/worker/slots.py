@@ -1,7 +1,8 @@
 """A handler's slots, of which it has `concurrency`.
 
-Rule: a message takes a slot before its handler runs, and frees it once it is settled and its code has ended. So
-code that cannot be stopped keeps its slot, and the handler never runs more often at once than it may.
+Rule: a message takes a slot before its handler runs. It frees the slot when the handler returns, or else once it
+is settled and its code has ended. So code that cannot be stopped keeps its slot, and the handler never runs more
+often at once than it may.
 """
 
 from __future__ import annotations
@@ -11,9 +12,10 @@ from functools import partial
 
 import anyio
 
-from plait.client.messages.types import Received
 from plait.client.queues.consumer import Consumer
 from plait.worker.calls import Call
+from plait.worker.fetch_ahead import FetchAhead
+from plait.worker.run import Run
 
 Position = tuple[int, int]
 """A message's (partition, offset)."""
@@ -23,10 +25,11 @@ class Slots:
     def __init__(self, count: int) -> None:
         self.count = count
         self.running = 0
-        """The messages that have a slot and are not settled yet."""
+        """The messages that have a slot, and are not stuck."""
         self.stuck_since_s: dict[Position, float] = {}
         """The messages whose code goes on after it was told to stop, with the monotonic time of that."""
         self.consumer: Consumer | None = None
+        self._fetch_ahead: FetchAhead | None = None
         self._free = anyio.Semaphore(count, fast_acquire=True)
         self._is_isolating = False
         self._is_paused = False
@@ -36,13 +39,21 @@ class Slots:
         return self.running + len(self.stuck_since_s)
 
     def attach(self, consumer: Consumer | None) -> None:
+        """`consumer` must have started."""
         self.consumer = consumer
+        self._fetch_ahead = None
+        # One slot keeps the order of a partition. With groups, or after giving messages back, it would not.
+        if consumer is not None and consumer._attachment is not None and self.count > 1:
+            self._fetch_ahead = FetchAhead(consumer._attachment, self.count, lambda: self.busy)
         self._is_paused = False
         self._update_flow()
 
     async def reserve(self) -> None:
         """Wait for a free slot. Then call `take` or `cancel_reservation`."""
-        await self._free.acquire()
+        if self._free.value:
+            self._free.acquire_nowait()
+        else:
+            await self._free.acquire()
 
     def cancel_reservation(self) -> None:
         self._free.release()
@@ -52,9 +63,16 @@ class Slots:
         if self.stuck_since_s:
             self._update_flow()
 
-    def give_back(self, message: Received, calls: list[Call]) -> None:
-        self.running -= 1
-        self._free_after((message.partition, message.offset), calls)
+    def on_returned(self, run: Run) -> None:
+        self.give_back(run)
+        if self._fetch_ahead is not None and not run.crashes:  # another crash should then interrupt few jobs
+            self._fetch_ahead.count_finished()
+
+    def give_back(self, run: Run) -> None:
+        if run.has_slot:
+            run.has_slot = False
+            self.running -= 1
+            self._free_after((run.message.partition, run.message.offset), run.calls)
 
     def set_isolating(self, is_isolating: bool) -> None:
         self._is_isolating = is_isolating

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextvars
 import threading
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue
@@ -24,6 +25,9 @@ class Threads:
         self._name = name
         self._connection = connection
         self._calls: SimpleQueue[tuple[Call, Callable[[], Any]] | None] = SimpleQueue()
+        self._ended: deque[Call] = deque()
+        """The calls whose end the event loop has yet to see. They share a wake-up, which costs a system call."""
+        self._is_waking = False
         self._threads = 0
         self._busy = 0
 
@@ -58,13 +62,19 @@ class Threads:
             call.value = function()
         except BaseException as error:  # raised again in the calling task
             call.error = error
-        self._connection.loop.call_soon(partial(self._end, call))
+        self._ended.append(call)
+        if not self._is_waking:
+            self._is_waking = True
+            self._connection.loop.call_soon(self._end_calls)
         del call, function, work  # the exception's traceback has this frame, which may still run when it is freed
         return True
 
-    def _end(self, call: Call) -> None:
-        self._busy -= 1
-        if call.on_end is None:
-            call.end()
-        else:  # it needs a task
-            self._connection.timers.call_threadsafe(call.end)
+    def _end_calls(self) -> None:
+        self._is_waking = False  # first, so that no later call is missed
+        while self._ended:
+            call = self._ended.popleft()
+            self._busy -= 1
+            if call.on_end is None:
+                call.end()
+            else:  # it needs a task
+                self._connection.timers.call_threadsafe(call.end)

@@ -256,6 +256,11 @@ def flow(session: Session, request: core.Flow, _: memoryview) -> None:
     session.consumers.flow(request)
 
 
+@handles(core.ChangePrefetch)
+def change_prefetch(session: Session, request: core.ChangePrefetch, _: memoryview) -> None:
+    session.consumers.change_prefetch(request)
+
+
 @handles(core.Cancel)
 def cancel(session: Session, request: core.Cancel, _: memoryview) -> None:
     session.consumers.cancel(request)

@@ -226,7 +226,7 @@ class Attachment:
         return proxy.call_until_applied(SettleLeasesRpc(command))
 
     def set_prefetch(self, prefetch: int) -> None:
-        """Change the prefetch limit of an AMQP-style consumer (`ConsumerOptions.hold`). It must be positive."""
+        """Change the prefetch limit. It must be positive."""
         self.changed_prefetch = prefetch
         self._prefetch = prefetch
         if self._pool is not None:

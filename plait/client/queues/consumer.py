@@ -61,7 +61,7 @@ from plait.wire.errors import (
 from plait.wire.native.declaration import Request
 from plait.wire.native.features import FEATURE_JOBS, FEATURE_KEEP, FEATURE_POSTPONE, FEATURE_WORKERS
 from plait.wire.native.pinning import PinnedName
-from plait.wire.native.requests.core import Cancel, Consume, KeepLeases, Ping, Settle
+from plait.wire.native.requests.core import Cancel, ChangePrefetch, Consume, KeepLeases, Ping, Settle
 from plait.wire.native.requests.jobs import SettleJobs
 from plait.wire.native.responses import Attached, Deliver, Ok, Settled, read_result
 
@@ -343,6 +343,17 @@ class Attachment:
             self._release_prefetched()
         else:
             self._resume_delivery()
+
+    def change_prefetch(self, prefetch: int) -> None:
+        """Do nothing if the broker cannot change it now."""
+        if prefetch != self.prefetch and self.confirmed and self.connection.supports(FEATURE_WORKERS):
+            self.prefetch = prefetch
+            self.connection.post(ChangePrefetch(self.tag, prefetch), ignore_reply)
+
+    def release_waiting(self) -> None:
+        """Requeue the prefetched messages, if there are any. Delivery resumes when the application next waits."""
+        if self._ready or self._runs:
+            self._release_prefetched()
 
     def _resume_delivery(self) -> None:
         if self._wants_messages:

@@ -30,7 +30,7 @@ FEATURE_LAG = "lag"
 FEATURE_POSTPONE = "postpone"
 """Broker feature: the action "release" honours `span_ms`, or is refused below feature level 11."""
 FEATURE_WORKERS = "workers"
-"""Broker feature: CHANGE_IF, NAME_CLIENT, CONSUMERS, the option `isolates` of CONSUME, and its SETTLE actions."""
+"""Broker feature: CHANGE_IF, CHANGE_PREFETCH, NAME_CLIENT, CONSUMERS, and `isolates` with its SETTLE actions."""
 ISOLATION_CRASHES_MIN = 2
 """A consumer with the option `isolates` runs a message alone after this many crashes.
 

@@ -47,6 +47,7 @@ NO_RESOURCE = {
     "SETTLE",
     "SETTLE_JOBS",
     "FLOW",
+    "CHANGE_PREFETCH",
     "CANCEL",
     "CLAIM",
     "END_POLL",

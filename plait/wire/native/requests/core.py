@@ -289,6 +289,14 @@ class Flow(Request):
     throttled: bool
 
 
+@request(249, "CHANGE_PREFETCH")
+class ChangePrefetch(Request):
+    """Replace the `prefetch` of a consumer's CONSUME. A lower one takes no lease back."""
+
+    tag: Annotated[int, TAG]
+    prefetch: Annotated[int, U31]
+
+
 @request(33, "CANCEL", last_optional=True)
 class Cancel(Request):
     """Stop a consumer and requeue its leased messages."""

@@ -36,7 +36,7 @@ async def work_async(duration_s: float) -> dict[str, float]:
     if duration_s > 0:
         await asyncio.sleep(duration_s)
     _record()
-    while duration_s == UNTIL_GATE_OPENS and not GATE.exists():  # noqa: ASYNC110 - another process opens it
+    while duration_s == UNTIL_GATE_OPENS and not GATE.exists():  # noqa: ASYNC110, ASYNC240 - it is not timed
         await asyncio.sleep(0.02)
     return {"duration_s": duration_s}
 

@@ -46,7 +46,9 @@ class Driver:
     def _publish_and_await_start(self):
         first = len(self._plan.jobs)
         for handler in self._plan.handlers:
-            self._publish(handler, [self._plan.job(handler) for _ in range(self._random.randint(3, 12))])
+            before = self._plan.instant_jobs(handler)
+            jobs = [self._plan.job(handler) for _ in range(self._random.randint(3, 12))]
+            self._publish(handler, [*before, *jobs, *self._plan.instant_jobs(handler)])
         self._wait(lambda: any(each["job"] >= first for each in self._project.all_events()))
 
     def _publish(self, handler, jobs):

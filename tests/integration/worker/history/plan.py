@@ -65,6 +65,11 @@ class Plan:
             steps = ["crash"] * handler.max_attempts
         return self._add(handler, steps, self.random.choice([0, 0, 0.02, 0.2]))
 
+    def instant_jobs(self, handler):
+        """Half of the time, enough of them to make a worker fetch ahead."""
+        count = self.random.choice([0, 40])
+        return [self._add(handler, ["return"] * handler.max_attempts, 0) for _ in range(count)]
+
     def probe(self, handler):
         """A job that is long enough to overlap with those that are published with it."""
         return self._add(handler, ["return"] * handler.max_attempts, TIMEOUT_S / 2)

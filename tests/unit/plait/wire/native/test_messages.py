@@ -236,6 +236,7 @@ REQUESTS = [
     (queue_admin.Redrives("d", True, correlation=26), "84 183a 181a 6164 f5"),
     (queue_admin.Diagnose("q", correlation=1), "83 18b4 01 6171"),
     (queue_admin.ChangeIf("q", {}, 7, {}, correlation=1), "86 18f6 01 6171 a0 07 a0"),
+    (core.ChangePrefetch(3, 20, correlation=1), "84 18f9 01 03 14"),
     (queue_admin.NameClient("c", correlation=1), "83 18f7 01 6163"),
     (queue_admin.Consumers("q", "", correlation=1), "84 18f8 01 6171 60"),
     (queue_admin.Overview("q", 2, correlation=1), "84 18b5 01 6171 02"),
