@@ -25,12 +25,14 @@ app = plait.Worker()
 other = 7
 
 @app.queue("jobs", max_attempts=2, concurrency=3)
-def handle(text: str) -> str:
+def handle(text: str, attempt: plait.Attempt) -> str:
     os.write(1, f"started {text}\\n".encode())
     if text == "poison":
         os._exit(9)
     while text == "wait" and not pathlib.Path("release").exists():
         time.sleep(0.01)
+        if attempt.stop_reason == "lease lost":  # or else the worker would not start it again
+            break
     return text.upper()
 """
 
