@@ -6,7 +6,7 @@ import json
 import os
 import secrets
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -57,7 +57,13 @@ class Cluster:
 
 
 def plait(
-    processes: Processes, nodes: int, python: Path, secure: bool = False, shards: int = 1, hosts: Hosts = LOOPBACK
+    processes: Processes,
+    nodes: int,
+    python: Path,
+    secure: bool = False,
+    shards: int = 1,
+    hosts: Hosts = LOOPBACK,
+    more_flags: Sequence[str] = (),
 ) -> Cluster:
     """`secure` turns on authentication, and TLS for clients and between nodes."""
     secure_flags, connect = _secure(processes.folder) if secure else ([], {})
@@ -65,7 +71,7 @@ def plait(
     peers = ",".join(f"{hosts.ip(n)}:{ports[n]['peer']}" for n in range(nodes))
 
     def start(n: int, own_ports: dict[str, int]) -> Member:
-        flags = ["--data", f"node-{n}", "--ready-file", ready_file(n), *secure_flags]
+        flags = ["--data", f"node-{n}", "--ready-file", ready_file(n), *secure_flags, *more_flags]
         for listener, port in own_ports.items():
             flags += [f"--{listener}", f"{hosts.ip(n)}:{port}"]
         if shards > 1:
@@ -253,8 +259,8 @@ def elasticmq(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Clus
 def redis(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
     """Start one process that syncs before it replies, whatever `nodes` is."""
     (port,) = free_ports(1)
-    _start_redis(processes, hosts, 0, port)
-    return Cluster(processes, 1, {"redis": port}, hosts=hosts)
+    member = _start_redis(processes, hosts, 0, port)
+    return Cluster(processes, 1, {"redis": port}, hosts=hosts, members=[member])
 
 
 def replicated_redis(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
@@ -273,15 +279,16 @@ def replicated_redis(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) 
     return Cluster(processes, nodes, {"redis": master_port}, connect={"replicas": str(nodes // 2)}, hosts=hosts)
 
 
-def _start_redis(processes: Processes, hosts: Hosts, n: int, port: int, *more: object) -> None:
+def _start_redis(processes: Processes, hosts: Hosts, n: int, port: int, *more: object) -> Member:
     folder = processes.folder / f"node-{n}"
     folder.mkdir()
     durable = "--dir", folder, "--appendonly", "yes", "--appendfsync", "always", "--save", ""
     listener = ["--bind", hosts.ip(n), "--port", port]
     if isinstance(hosts, Cloud):
         listener += ["--protected-mode", "no"]
-    processes.spawn(*hosts.on(n), install.redis() / "bin/redis-server", *listener, *durable, *more)
+    process = processes.spawn(*hosts.on(n), install.redis() / "bin/redis-server", *listener, *durable, *more)
     wait_for_ports(processes, [port], hosts.ip(n))
+    return Member(process.pid, hosts.ip(n), {"redis": port})
 
 
 def nats(processes: Processes, nodes: int, hosts: Hosts = LOOPBACK) -> Cluster:
