@@ -5,8 +5,7 @@ Old records may be in the archive (an object store). Its offset ranges are "span
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 import trio
@@ -32,6 +31,9 @@ class Match(NamedTuple):
     leader_epoch: int
 
 
+Pick = Callable[[Iterator[Match]], Match | None]
+
+
 class TimestampSearch:
     """Searches the records below an exclusive `end` offset. Its methods raise the log's read errors."""
 
@@ -45,8 +47,8 @@ class TimestampSearch:
         offset = self._state.time_index.before_timestamp(timestamp_ms)
         while entries := await self._read(offset, end, lambda span: span.timestamp_ms >= timestamp_ms):
             for entry in entries:
-                if matches := await self._matches(entry, timestamp_ms):
-                    return matches[0]
+                if match := await self._search(entry, timestamp_ms, _first):
+                    return match
             offset = entries[-1].base_offset + entries[-1].record_count
         return None
 
@@ -80,10 +82,8 @@ class TimestampSearch:
         while entries := await self._read(offset, end, lambda span: span.timestamp_ms >= floor_ms):
             for entry in reversed(entries):  # usually the last batch wins, and the others need no decoding
                 at_least_ms = -1 if best is None else best.timestamp_ms
-                matches = await self._matches(entry, at_least_ms)
-                if best is not None:
-                    matches.append(best)
-                best = max(matches, key=_recency, default=None)
+                match = await self._search(entry, at_least_ms, _latest)
+                best = _latest(each for each in (match, best) if each is not None)
             offset = entries[-1].base_offset + entries[-1].record_count
         return best
 
@@ -100,44 +100,56 @@ class TimestampSearch:
             entries = await self._log.read_from_offset(offset, SCAN_BYTES)
         return [entry for entry in entries if entry.base_offset + entry.record_count <= end]
 
-    async def _matches(self, entry: Entry, timestamp_ms: int) -> list[Match]:
-        """Search an entry's retained records for those at or after a timestamp.
+    async def _search(self, entry: Entry, timestamp_ms: int, pick: Pick) -> Match | None:
+        """Pick one of an entry's retained records that are at or after a timestamp.
 
-        Returns up to two of them: the first, and the one with the highest timestamp. The result may be empty even
-        if the header's maximum timestamp is high enough, because that may be wrong in a compressed batch.
+        There may be none even if the header's maximum timestamp is high enough, because that may be wrong in a
+        compressed batch.
         """
         if not entry.payload:  # compacted away
-            return []
+            return None
         batch = batch_of(entry.payload)
         header = read_header(batch)
         first = max(entry.base_offset, self._state.start_offset)
         last = entry.base_offset + entry.record_count - 1
         if header.max_timestamp_ms < timestamp_ms or first > last:
-            return []
+            return None
         kept = self._state.compaction.kept(first, last)
-        work = partial(_first_and_latest, batch, timestamp_ms, kept)
-        matches = decode_inline(work, header.count)  # None if the batch is too large for that, or damaged
+
+        def work(max_bytes: int) -> tuple[Match | None]:
+            return (pick(_rising_matches(batch, timestamp_ms, kept, max_bytes)),)
+
         try:
-            return matches if matches is not None else await decode_in_thread(self._tasks, work)
+            # `decode_inline` returns None if the batch is too large for that, or damaged.
+            (match,) = decode_inline(work, header.count) or await decode_in_thread(self._tasks, work)
         except BatchInvalid:
             # The batch was stored without being decoded. Trust its header, and leave the error to its consumers.
-            return [Match(first, header.max_timestamp_ms, header.leader_epoch)]
+            return Match(first, header.max_timestamp_ms, header.leader_epoch)
+        return match
 
 
-def _first_and_latest(batch: Buffer, timestamp_ms: int, kept: Sequence[Range], max_bytes: int) -> list[Match]:
-    """Search one batch. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
+def _rising_matches(batch: Buffer, timestamp_ms: int, kept: Sequence[Range], max_bytes: int) -> Iterator[Match]:
+    """Yield the first record at or after a timestamp, and each that is later than all before it.
+
+    Raises BatchInvalid if the batch is malformed or decompresses beyond `max_bytes`.
+    """
     header = read_header(batch)
-    matches = []
     at_least_ms = timestamp_ms
     for record in iterate(batch, max_bytes):
         if record.timestamp_ms >= at_least_ms:
             # A malformed record may claim an offset outside its batch.
             offset = min(max(record.offset, header.base_offset), header.last_offset)
             if overlaps(kept, offset, offset):
-                matches.append(Match(offset, record.timestamp_ms, header.leader_epoch))
-                at_least_ms = record.timestamp_ms + 1  # from here on, only a later record matters
-                del matches[1:-1]  # keep the first and the latest
-    return matches
+                yield Match(offset, record.timestamp_ms, header.leader_epoch)
+                at_least_ms = record.timestamp_ms + 1
+
+
+def _first(matches: Iterator[Match]) -> Match | None:
+    return next(matches, None)
+
+
+def _latest(matches: Iterator[Match]) -> Match | None:
+    return max(matches, key=_recency, default=None)
 
 
 def _recency(match: Match) -> tuple[int, int]:

@@ -15,7 +15,7 @@ from node.records.redis.stream_ids import ID_MAX, StreamEntry
 from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
 from node.state.redis.stream import StreamState
-from node.structures.ranges import Range
+from node.structures.ranges import Range, normalize
 from plait.wire.errors import Overloaded, PlaitError
 from replication.runtime.actor import ActorScheduler
 from replication.runtime.coroutines import Coroutines, move_to_task
@@ -92,10 +92,11 @@ class StreamReader:
     async def read_offsets(self, offsets: Iterable[int]) -> dict[int, StreamEntry]:
         """Read the entries that exist at these offsets."""
         scan = self._scan()
-        entries = {}
-        for offset in sorted(offsets):
-            for entry in await scan.read(offset, offset + 1, count=1):
-                entries[offset] = entry
+        entries: dict[int, StreamEntry] = {}
+        for first, last in normalize((offset, offset) for offset in offsets):
+            while first <= last and (page := await scan.read(first, last + 1, count=last + 1 - first)):
+                entries.update((entry.offset, entry) for entry in page)
+                first = page[-1].offset + 1
         return entries
 
     async def read_stored(self, log: RecordLog, first: int, end: int, reverse: bool) -> list[StreamEntry]:
