@@ -56,7 +56,7 @@ class Plan:
             each.name: random.randint(1, PROCESSES if each.runs_in == "process" else 7) for each in self.handlers
         }
         backend = random.choice(["asyncio", "trio"])
-        return Deployment(self.handlers, concurrency, backend, random.random() < 0.7, random.choice([8, 1_000]))
+        return Deployment(self.handlers, concurrency, backend, random.random() < 0.7, random.choice([30, 1_000]))
 
     def job(self, handler):
         steps = self.random.choices(*zip(*_step_weights(handler).items(), strict=True), k=handler.max_attempts)
