@@ -23,8 +23,8 @@ from plait.outbox.turns import Turn, Turns
 POLL_S = 0.01
 POLL_SHARE = 0.2
 """The most of its time that a relay spends asking a slow database for new rows."""
-SLOW_POLLS = 10
-"""A database counts as slow after this many slow polls in a row."""
+TIMED_POLLS = 9
+"""The median of this many polls says how slow the database is, so that a single slow one delays no row."""
 REQUEST_AGAIN_S = 0.25
 """How often a relay checks that a destination with rows still has a turn."""
 WATCH_S = 5.0
@@ -79,7 +79,7 @@ class Relay:
                 tasks.start_soon(shift.take_turn, consumer, message)
 
     async def _poll(self, shift: _Shift, tasks: TaskGroup) -> None:
-        durations_s: deque[float] = deque(maxlen=SLOW_POLLS)
+        durations_s: deque[float] = deque(maxlen=TIMED_POLLS)
         while True:
             began_s = anyio.current_time()
             destinations = await self._transact(rows.pending_destinations)
@@ -91,7 +91,8 @@ class Relay:
                 self.problem = ""
             shift.request_turns(destinations, tasks)
             durations_s.append(took_s)
-            interval_s = max(self._poll_s, min(min(durations_s) / POLL_SHARE, WATCH_S))
+            median_s = sorted(durations_s)[len(durations_s) // 2]
+            interval_s = max(self._poll_s, min(median_s / POLL_SHARE, WATCH_S))
             await anyio.sleep(max(0, interval_s - took_s))
 
     def _on_failure(self, error: BaseException) -> None:
