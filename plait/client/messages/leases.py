@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 
 from plait.client.runtime.future import Future
-from plait.wire.errors import LeaseLost
+from plait.wire.errors import LeaseLost, PlaitError
 from plait.wire.headers.dead_letters import shorten_error
 from plait.wire.native.requests.jobs import OUTCOMES_MAX
 
@@ -134,6 +134,7 @@ class Settlement:
         "renews",
         "span_ms",
         "unawaited",
+        "unknown_outcome",
     )
 
     def __init__(self, partition: int, action: str, span_ms: int = 0, error: str = "") -> None:
@@ -145,6 +146,8 @@ class Settlement:
         """The text that a reject records on the dead letters."""
         self.unawaited = False
         """Whether the batch includes a call such as `ack_soon`, whose failure `Consumer.flush` must report."""
+        self.unknown_outcome: PlaitError | None = None
+        """The error of an earlier attempt that may have been applied. A lost lease then proves nothing."""
         self.lost: list[Range] = []
         """The offsets that the broker did not settle, because their lease had ended."""
         self.cancelled: list[Range] = []

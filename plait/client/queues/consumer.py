@@ -710,6 +710,9 @@ class Attachment:
     def _on_settle_response(self, settlement: Settlement, request: Settle, reply: Reply) -> None:
         if isinstance(reply, Ok):
             settled = read_result(Settled, reply)
+            if settled.lost and settlement.unknown_outcome is not None and request.action != "extend":
+                self._fail(settlement, settlement.unknown_outcome)
+                return
             settlement.on_response(settled.lost, settled.cancelled)
             if settlement.future.done:
                 self._in_flight.pop(settlement, None)
@@ -718,6 +721,8 @@ class Attachment:
                 if settlement.unawaited:
                     self.tracker.lost_records += sum(last - first + 1 for first, last in settlement.lost)
         elif self._gap is not None and (self._gap.is_begun_by_broker or reply.retriable):
+            if reply.unknown and not self._gap.is_begun_by_broker:
+                settlement.unknown_outcome = reply
             self._gap.waiting.append((settlement, request))
         else:
             # NotFound means that the broker ended this consumer and its notification has not arrived yet.
@@ -725,6 +730,7 @@ class Attachment:
             self._fail(settlement, _leader_changed_error() if ended else reply)
 
     def _fail(self, settlement: Settlement, error: PlaitError) -> None:
+        error = settlement.unknown_outcome or error
         self._in_flight.pop(settlement, None)
         settlement.future.reject(error)
         if settlement.unawaited:

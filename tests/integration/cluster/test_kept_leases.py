@@ -228,3 +228,28 @@ def test_closing_a_consumer_does_not_overtake_an_ack_that_looks_for_the_leader(m
         assert await available(world) == []
 
     simulate(0, scenario)
+
+
+def test_an_ack_whose_response_a_redirect_has_cut_off_is_not_reported_as_lost(monkeypatch):
+    """The broker has stored it, so its repetition on the next connection finds no lease."""
+    settle = attachment.Attachment.settle
+
+    def settle_without_response(self, *arguments):
+        monkeypatch.undo()
+        settle(self, *arguments)
+        return Promise()
+
+    async def scenario(world):
+        async with working(world, 2) as (client, queue, _, (message,), _), trio.open_nursery() as calls:
+
+            async def redirect():
+                await trio.sleep(0.1)
+                client._connection._check_redirect(NotLeader("metadata is led by node 2", leader=2))
+
+            monkeypatch.setattr(attachment.Attachment, "settle", settle_without_response)
+            calls.start_soon(redirect)
+            with pytest.raises(plait.OutcomeUnknown):
+                await message.ack()
+            assert (await queue.backlog()).records == 0
+
+    simulate(0, scenario)
