@@ -119,9 +119,9 @@ class TimestampSearch:
         def work(max_bytes: int) -> tuple[Match | None]:
             return (pick(_rising_matches(batch, timestamp_ms, kept, max_bytes)),)
 
+        found = decode_inline(work, header.count)  # None if the batch is too large for that, or damaged
         try:
-            # `decode_inline` returns None if the batch is too large for that, or damaged.
-            (match,) = decode_inline(work, header.count) or await decode_in_thread(self._tasks, work)
+            (match,) = await decode_in_thread(self._tasks, work) if found is None else found
         except BatchInvalid:
             # The batch was stored without being decoded. Trust its header, and leave the error to its consumers.
             return Match(first, header.max_timestamp_ms, header.leader_epoch)
