@@ -9,6 +9,7 @@ import statistics
 import subprocess
 import sys
 import time
+import uuid
 from contextlib import ExitStack, contextmanager
 
 from stacks.job import GATE, SLOTS, TIMES, UNTIL_GATE_OPENS
@@ -16,12 +17,14 @@ from stacks.job import GATE, SLOTS, TIMES, UNTIL_GATE_OPENS
 CALLS_S = 1.0
 MIXED_WORKERS = 4
 MIXED_DURATIONS_S = [0.001] * 3_000 + [5.0] * 30
+HELD_JOBS_MAX = 2_000
 TIMEOUT_S = 120
 
 
 @contextmanager
 def running_worker(stack):
-    command = ["setpriv", "--pdeathsig", "KILL", sys.executable, "-m", *map(str, stack.WORKER)]
+    arguments = [str(each).format(name=uuid.uuid4().hex) for each in stack.WORKER]
+    command = ["setpriv", "--pdeathsig", "KILL", sys.executable, "-m", *arguments]
     worker = subprocess.Popen(command, stdout=sys.stderr, start_new_session=True)
     try:
         yield
@@ -70,6 +73,7 @@ def mixed(stack, caller, _):
         while len(recorded_times()) < MIXED_WORKERS * SLOTS:
             caller.enqueue(UNTIL_GATE_OPENS)
             held += 1
+            assert held < HELD_JOBS_MAX, f"only {len(recorded_times())} slots have started"
             time.sleep(0.02)
         for duration_s in random.Random(0).sample(MIXED_DURATIONS_S, len(MIXED_DURATIONS_S)):
             caller.enqueue(duration_s)

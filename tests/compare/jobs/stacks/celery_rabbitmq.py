@@ -13,6 +13,7 @@ WORKER = [
     SLOTS,
     "--without-gossip",
     "--without-mingle",
+    "--hostname={name}",
 ]
 app = celery.Celery("jobs", broker=f"amqp://{BROKER}", backend=REDIS_URL)
 app.conf.update(
