@@ -176,9 +176,7 @@ class SessionConsumers:
 
     def settle(self, request: core.Settle | SettleJobs, outcomes: Sequence[bytes] = ()) -> None:
         """Acknowledge, requeue or reject delivered records, or extend their leases. Raises NotFound."""
-        attachment = self._find(request.tag).attachment
-        if attachment is None:
-            raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was settled")
+        attachment = self._attachment_of(request.tag, "settled")
         correlation = request.correlation
 
         def settled(value: Settled | Renewed) -> list[Buffer]:
@@ -214,10 +212,10 @@ class SessionConsumers:
         self._attachment_of(request.tag).set_prefetch(request.prefetch)
         self._session.write_buffer.append(responses.ok(request.correlation))
 
-    def _attachment_of(self, tag: int) -> Attachment:
+    def _attachment_of(self, tag: int, verb: str = "done") -> Attachment:
         attachment = self._find(tag).attachment
         if attachment is None:
-            raise NotFound(f"the consumer with tag {tag} is not attached yet; nothing was done")
+            raise NotFound(f"the consumer with tag {tag} is not attached yet; nothing was {verb}")
         return attachment
 
     def claim(self, request: Claim) -> None:
@@ -263,9 +261,7 @@ class SessionConsumers:
     def keep_leases(self, request: core.KeepLeases) -> None:
         """End a consumer, and reply once its leases no longer depend on this node. Raises PlaitError."""
         consumer = self._find(request.tag)
-        attachment = consumer.attachment
-        if attachment is None:
-            raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was done")
+        attachment = self._attachment_of(request.tag)
         if not attachment.may_keep_leases:
             raise Unavailable(
                 "keeping leases needs feature level 11; nothing was done: upgrade all nodes", reason=FEATURE_LEVEL
@@ -277,9 +273,7 @@ class SessionConsumers:
 
     def adopt_leases(self, request: core.AdoptLeases) -> None:
         """Raises NotFound."""
-        attachment = self._find(request.tag).attachment
-        if attachment is None:
-            raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was adopted")
+        attachment = self._attachment_of(request.tag, "adopted")
 
         def adopted(value: Settled) -> list[Buffer]:
             return responses.ok(request.correlation, value.records, [list(lost) for lost in value.lost])

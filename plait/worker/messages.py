@@ -41,8 +41,8 @@ class HandlerMessage(Leased):
     def __init__(self, message: Leased) -> None:
         super().__init__(message._record, message.lease)
         headers = self._record.headers  # each access decodes them
-        self.task = task_in(headers) if headers else ""
-        self.is_request = bool(headers and dict(headers).get(REPLY_TO))
+        self.task = task_in(headers)
+        self.is_request = bool(dict(headers).get(REPLY_TO))
         self.refusal: Refusal | None = None
         self.was_aborted = False
         """Whether a transaction that was to acknowledge the message has aborted."""

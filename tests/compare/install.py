@@ -188,6 +188,14 @@ def venv(python: Path, wheel: Path, clients: tuple[str, ...] = CLIENTS) -> Path:
     return folder / "bin/python"
 
 
+def python_with(clients: tuple[str, ...], chosen: Path | None) -> Path:
+    """Return the chosen interpreter, or else one that holds the checkout's wheel and these clients."""
+    if chosen is not None:
+        return chosen.absolute()
+    python = base_python()
+    return venv(python, wheel(python), clients)
+
+
 def _conda(name: str, package: str, version: str, *others: str) -> Path:
     prefix = cache() / name
     if not any(prefix.glob(f"conda-meta/{package}-{version}[.-]*.json")):

@@ -673,7 +673,7 @@ class Attachment:
         on_settled = partial(self._on_settle_response, settlement, request)
 
         def on_response(reply: Reply) -> None:
-            if not isinstance(reply, Ok) and reply.details.get("reason") == FEATURE_LEVEL:
+            if not isinstance(reply, Ok) and reply.reason == FEATURE_LEVEL:
                 self.connection.post(request, on_settled)
             else:
                 on_settled(reply)
@@ -697,7 +697,7 @@ class Attachment:
             self.connection.post(instead, partial(self._on_settle_response, settlement, instead))
 
         def on_response(reply: Reply) -> None:
-            if not isinstance(reply, Ok) and reply.details.get("reason") == FEATURE_LEVEL:
+            if not isinstance(reply, Ok) and reply.reason == FEATURE_LEVEL:
                 hold()
             else:
                 self._on_settle_response(settlement, request, reply)

@@ -135,10 +135,7 @@ def print_group(python: Path, group: Group, options: argparse.Namespace) -> int:
 def main() -> None:
     options = parse_options()
     groups = [GROUPS[name] for name in options.protocols]
-    python = options.python and options.python.absolute()
-    if python is None:
-        base_python = install.base_python()
-        python = install.venv(base_python, install.wheel(base_python), LIBRARIES)
+    python = install.python_with(LIBRARIES, options.python)
     for group in groups:
         if group.peer is not None:
             group.peer.install()

@@ -19,7 +19,7 @@ from harness import WAIT_S, Suite, expect, fresh_name, wait_until
 
 suite = Suite()
 VALUES = [
-    json.dumps({"order": n * 7919, "user": f"user-{n % 97}", "note": "to the front door " * 3}).encode()
+    json.dumps({"order": n * 7919, "user": f"user-{n % 97}", "note": "deliver by Friday " * 3}).encode()
     for n in range(1_000)
 ]
 

@@ -131,10 +131,7 @@ def report(figures: dict[Stack, dict[str, list[float]]]) -> str:
 
 def main() -> None:
     options = parse_options()
-    python = options.python and options.python.absolute()
-    if python is None:
-        base_python = install.base_python()
-        python = install.venv(base_python, install.wheel(base_python), LIBRARIES)
+    python = install.python_with(LIBRARIES, options.python)
     install.rabbitmq()
     install.redis()
     if profiles.chosen(options) != profiles.NO_DELAYS:
