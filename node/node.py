@@ -122,6 +122,7 @@ from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Actor, ActorScheduler
 from replication.runtime.environment import Environment
 from replication.runtime.promise import spawn
+from replication.runtime.task_pool import TaskPool
 from replication.storage.store import LOCK, StorageFailed, StorageSettings, Store
 
 Address = tuple[str, int]
@@ -195,6 +196,7 @@ class Node:
         self.limits_reached = LimitLog(self.pressure.limits_reached, environment.clock.monotonic_ns)
         """Records the limits that were reached, other than those of a single partition."""
         self.scheduler = ActorScheduler(environment.clock, self._actor_failed, environment.turn)
+        self.tasks = TaskPool(self.scheduler, environment.tasks)
         self._key: ClusterKey | None = None
         self._is_new = False
         self._serves_catalogue = False
@@ -768,7 +770,7 @@ class Node:
             replicas.leads,
             metadata.catalogue,
             peers,
-            environment.tasks,
+            self.tasks,
             environment.clock,
             metadata.require_level,
         )
@@ -794,12 +796,12 @@ class Node:
             self.scheduler, lambda group, names: rpc.call(group, ReleaseLeasesRpc(names)), deleted
         )
         consumer_router = ConsumerRouter(
-            rpc, replicas, deleted, cleanup.enqueue, peers, self.scheduler, environment.tasks, environment.clock
+            rpc, replicas, deleted, cleanup.enqueue, peers, self.scheduler, self.tasks, environment.clock
         )
         # This object registers its handlers with `peers`, which keeps it alive.
         RemoteConsumers(self.scheduler, peers, replicas)
         self.status = self._make_status_service()
-        self._resolver = NameResolver(metadata, environment.tasks)
+        self._resolver = NameResolver(metadata, self.tasks)
         self._attachments = Attachments(metadata.catalogue, self.scheduler, rpc.leaders.node_id)
         context = self._broker_context()
         topology = Topology(context, self._announcements, self.groups, self._leader_balancer.is_healthy)
@@ -824,7 +826,7 @@ class Node:
             self.rpc,
             self.replicas,
             self.peers,
-            environment.tasks,
+            self.tasks,
             environment.clock,
             self._settings.limits,
             environment.download,
@@ -853,7 +855,7 @@ class Node:
         return PartitionContext(
             self.scheduler,
             environment.clock,
-            environment.tasks,
+            self.tasks,
             self.pressure,
             alone=lambda: len(catalogue.hosts_by_node()) <= 1,
             leader_hints=self.metadata.leader_hints,

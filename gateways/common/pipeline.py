@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from types import CoroutineType
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import structlog
-import trio
 
 from cluster.admission.input_budget import HeldInput
 from gateways.common.limits import ListenerLimits
@@ -20,7 +19,7 @@ from node.broker import Broker, BrokerSession
 from node.broker.auth.login import Login
 from plait.wire.errors import PlaitError, Unavailable
 from replication.runtime.environment import Environment
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, start
 
 
 class Cancellable(Protocol):
@@ -193,36 +192,24 @@ class PipelinedSession(ABC, Generic[W, R]):
         """Report an error of the whole request, and log it if it is a bug."""
 
     def _reply_when_done(self, request: R, result: object, cancellable: bool) -> None:
-        """Reply with a handler's result: a response, a promise of one, or a coroutine, which gets a task."""
-        if isinstance(result, Promise):
-            if cancellable:
-                request.cancel = result.abandon
-
-            def on_done(done: Promise[Any]) -> None:
-                if done.error:
-                    self._fail(request, done.error)
-                else:
-                    self._reply(request, done.value)
-
-            result.then(on_done)
-            if cancellable and self.closing:  # the session closed before `request.cancel` was set
-                result.abandon()
-        elif isinstance(result, CoroutineType):
-            scope = trio.CancelScope()
-            if cancellable:
-                request.cancel = scope.cancel
-            self.node.tasks.spawn(self.TASK_NAME, self._await, request, result, scope)
-        else:
+        """Reply with a handler's result: a response, or a promise or coroutine of one."""
+        if isinstance(result, CoroutineType):
+            result = start(self.node.tasks, self.TASK_NAME, result, cancellable)
+        if not isinstance(result, Promise):
             self._reply(request, result)
+            return
+        if cancellable:
+            request.cancel = result.abandon
 
-    async def _await(self, request: R, result: Awaitable[object], scope: trio.CancelScope) -> None:
-        with scope:
-            try:
-                response = await result
-            except Exception as error:  # `_fail` logs a bug
-                self._fail(request, error)
+        def on_done(done: Promise[Any]) -> None:
+            if done.error:
+                self._fail(request, done.error)
             else:
-                self._reply(request, response)
+                self._reply(request, done.value)
+
+        result.then(on_done)
+        if cancellable and self.closing:  # the session closed before `request.cancel` was set
+            result.abandon()
 
     def _holds_write(self) -> bool:
         """Return whether a write is waiting to start.

@@ -1,8 +1,4 @@
-"""XREADGROUP.
-
-`in_turn` starts the handler without a trio task of its own, which is faster. Before the handler blocks, it calls
-`move_to_task`, because trio's locks and timeouts need a task.
-"""
+"""XREADGROUP."""
 
 from __future__ import annotations
 
@@ -25,7 +21,6 @@ from gateways.redis.table import Handlers
 from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
 from node.broker.redis.streams import ID_MAX
 from plait.wire.errors import PlaitError
-from replication.runtime.coroutines import move_to_task
 
 
 class _Source(Struct):
@@ -81,7 +76,6 @@ async def read_group(request: Request) -> Reply:
         return by_stream or NULL_ARRAY
 
     # Nothing was found, so block. Of the equal reads on this node, only the one with the lock waits for entries.
-    await move_to_task()
     request.waits = True  # tells the session that this read can no longer miss an entry that is added later
     locks = request.session.context.shared(_BlockedReads).locks
     identity = (request.broker.names.name, request.session.database, name, read.min_idle_ms, *streams)

@@ -12,7 +12,6 @@ from node.broker import KeyState, TopicView
 from node.broker.redis.strings import Operation
 from plait.wire.errors import NotFound
 from plait.wire.mapping.redis_keys import name_of
-from replication.runtime.coroutines import move_to_task
 
 T = TypeVar("T")
 STREAM_SETTINGS = {"partitions": 1, "retention_ms": None, "attributes": {CREATED_BY_REDIS: True}}
@@ -36,7 +35,6 @@ class Keys:
 
     async def refresh(self) -> None:
         """Bring this node's copy of the cluster's metadata up to date."""
-        await move_to_task()  # a command's handler may start outside a Trio task, but this wait needs one
         await self._session.broker.keys.refresh()
 
     def cached(self, key: bytes) -> TopicView | None:

@@ -7,7 +7,7 @@ handler that needs more, such as a look-up, returns a coroutine instead. It then
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import islice, takewhile
@@ -22,7 +22,7 @@ from gateways.redis.session import Request, Session
 from gateways.redis.table import Sharing
 from node.broker.redis.batch import Destination, is_refusal
 from plait.wire.errors import PermissionDenied, PlaitError
-from replication.runtime.promise import Promise, all_of, rejected, resolved
+from replication.runtime.promise import Promise, all_of, complete, rejected, resolved, start
 
 COMMANDS_PER_TURN = 512
 _ADDING_COMMANDS = frozenset({"XADD", "SET", "SETNX", "SETEX", "PSETEX", "MSET", "MSETNX"})
@@ -52,13 +52,6 @@ def call_handler(request: Request) -> Reply:
         return rejected(error)
 
 
-async def complete(reply: Promise[Reply], command: Awaitable[Reply]) -> None:
-    try:
-        reply.resolve(await command)
-    except Exception as error:  # the session logs a bug
-        reply.reject(error)
-
-
 def run_alone(request: Request) -> Promise[Reply]:
     return _as_promise(request, call_handler(request))
 
@@ -66,9 +59,7 @@ def run_alone(request: Request) -> Promise[Reply]:
 def _as_promise(request: Request, result: Reply) -> Promise[Reply]:
     if not isinstance(result, CoroutineType):
         return result if isinstance(result, Promise) else resolved(result)
-    reply: Promise[Reply] = Promise()
-    request.session.node.tasks.spawn("redis command", complete, reply, result)
-    return reply
+    return start(request.session.node.tasks, "redis command", result, cancellable=may_wait(request))
 
 
 class Part:
@@ -207,10 +198,9 @@ class Part:
                     keys.append(key)
         if keys and self.batch.is_transaction:
             check_rights(self._session, requests)
-        creations: list[Promise[Reply]] = [Promise() for _ in keys]
-        async with trio.open_nursery() as nursery:
-            for key, creation in zip(keys, creations, strict=True):
-                nursery.start_soon(complete, creation, self._keys.create(key))
+        tasks = self._session.node.tasks
+        creations = [start(tasks, "redis create", self._keys.create(key)) for key in keys]
+        await all_of(creations).wait()
         for creation in creations:  # in a pipeline, each command tries again by itself
             if self.batch.is_transaction and is_refusal(creation.error):
                 raise creation.error

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar, cast
@@ -131,20 +131,6 @@ class Request:
     @property
     def broker(self) -> BrokerSession:
         return self.session.broker
-
-
-def in_turn(handler: Callable[[Request], Coroutine[Any, Any, Reply]]) -> Callable[[Request], Reply]:
-    """Run a handler without a trio task of its own, which is faster.
-
-    The handler may await only `Promise.wait` until it calls `move_to_task` (replication/runtime/coroutines.py).
-    """
-
-    def start(request: Request) -> Promise[Reply]:
-        reply: Promise[Reply] = Promise()
-        request.session.node.streams.coroutines.start(reply, handler, request)
-        return reply
-
-    return start
 
 
 def _cut(data: bytes) -> list[bytes]:

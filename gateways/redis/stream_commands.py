@@ -6,11 +6,12 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from gateways.redis.keys import Keys
+from gateways.redis.parts import may_wait
 from gateways.redis.replies import Reply
-from gateways.redis.session import Request, in_turn
+from gateways.redis.session import Request
 from gateways.redis.table import Command, Sharing
 from node.broker.redis.stream_groups import COMMAND_ENTRIES_MAX
-from replication.runtime.promise import Promise
+from replication.runtime.promise import start_now
 
 
 def first_argument(args: list[bytes]) -> list[bytes]:
@@ -25,11 +26,10 @@ def stream_command(
     **fields: Any,
 ) -> Command:
     """Declare a command whose first wait is for its only request. Only reads name several keys."""
-    start_alone = in_turn(handler)
 
-    def start(request: Request) -> Reply:
+    def handle(request: Request) -> Reply:
         if request.broker.stream_calls.batch is None:
-            return start_alone(request)
+            return handler(request)
         streams = request.session.node.streams
         keys = Keys(request.session)
         key, *others = named = keys_of(request.args)
@@ -38,8 +38,6 @@ def stream_command(
         can_be_step = streams.has_runs and not others and len(request.args) <= COMMAND_ENTRIES_MAX
         if not can_be_step or not (keys.is_known_missing(key) or keys.has_stream(key)):
             return handler(request)
-        reply: Promise[Reply] = Promise()
-        streams.coroutines.start_now(reply, handler, request)
-        return reply
+        return start_now(request.session.node.tasks, "redis command", handler(request), may_wait(request))
 
-    return Command(start, arity, sharing, keys=keys_of, **fields)
+    return Command(handle, arity, sharing, keys=keys_of, **fields)

@@ -20,7 +20,6 @@ from gateways.redis.table import Handlers, Sharing
 from node.broker import TopicView
 from node.broker.redis.streams import ID_MAX, StreamInfo, StreamPage
 from plait.wire.errors import PlaitError
-from replication.runtime.coroutines import move_to_task
 
 REPLY_BYTES_MAX = 128 << 20
 """Maximum size of a reply. A larger range is an error, and XREAD returns the entries up to this size."""
@@ -156,7 +155,6 @@ async def xread(request: Request) -> Reply:
 
 
 async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], block_ms: int) -> Pairs:
-    await move_to_task()
     request.waits = True
     with trio.move_on_after(block_ms / 1_000 or math.inf) as timeout:
         async with trio.open_nursery() as nursery:

@@ -23,7 +23,6 @@ from msgspec import msgpack
 from gateways.redis.arguments import integer
 from gateways.redis.errors import SYNTAX, RedisError, wrong_arity
 from gateways.redis.keys import Keys, type_of
-from gateways.redis.parts import complete
 from gateways.redis.replies import OK, Reply
 from gateways.redis.session import Request, Session
 from gateways.redis.stream_commands import first_argument, stream_command
@@ -34,7 +33,7 @@ from node.broker import BrokerSession, TopicView
 from node.broker.redis.streams import EXHAUSTED, Append, Trim
 from plait.wire.errors import NotFound, PlaitError
 from plait.wire.mapping.redis import to_record
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, complete
 
 _DIGEST_BYTES = 16
 _PLAN_ARGUMENTS_MAX = 10

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, get_type_hints
 
 import msgspec
-import trio
 
 from gateways.common.http.messages import HttpRequest, HttpResponse
 from gateways.common.http.responses import dated
@@ -18,7 +17,7 @@ from gateways.sqs.errors import SNS, SQS, AwsError
 from gateways.sqs.query_protocol import Form
 from gateways.sqs.request import TARGET_HEADER, Context, Handler, Handlers, Request, Result
 from plait.wire.mirror.operations import CLUSTER_HEADER
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, start
 
 _QUEUE_PATH = re.compile(rb"/(?:[a-z0-9-]+\.)?\d{12}/[^/?]")
 
@@ -53,15 +52,13 @@ class Dispatcher:
         except Exception as error:  # `_fail` logs a bug
             self._fail(request, error)
             return
-        if isinstance(result, Promise):
-            http.cancel = result.abandon
-            result.then(partial(self._on_done, request))
-        elif isinstance(result, dict):
+        if isinstance(result, dict):
             self._reply(request, result)
-        else:
-            scope = trio.CancelScope()
-            http.cancel = scope.cancel
-            self._context.node.tasks.spawn("sqs request", self._await, request, result, scope)
+            return
+        if not isinstance(result, Promise):
+            result = start(self._context.node.tasks, "sqs request", result, cancellable=True)
+        http.cancel = result.abandon
+        result.then(partial(self._on_done, request))
 
     def encode_error(
         self, error: AwsError, service: str = SQS, *, is_json: bool = False, wants_json: bool = False
@@ -118,15 +115,6 @@ class Dispatcher:
         if isinstance(result, dict):
             return result
         return await (result.wait() if isinstance(result, Promise) else result)
-
-    async def _await(self, request: Request, work: Awaitable[Result], scope: trio.CancelScope) -> None:
-        with scope:
-            try:
-                result = await work
-            except Exception as error:  # `_fail` logs a bug
-                self._fail(request, error)
-            else:
-                self._reply(request, result)
 
     def _on_done(self, request: Request, promise: Promise[Result]) -> None:
         if promise.error is not None:

@@ -99,8 +99,8 @@ class BrokerService:
             offsets |= await promise.wait()
         return offsets
 
-    def _spawn(self, name: str, work: Awaitable[T]) -> Promise[T]:
-        return spawn(self._tasks, f"broker/{name}", work)
+    def _spawn(self, name: str, work: Awaitable[T], cancellable: bool = False) -> Promise[T]:
+        return spawn(self._tasks, f"broker/{name}", work, cancellable)
 
 
 S = TypeVar("S", bound=BrokerService)

@@ -80,6 +80,7 @@ from replication.peers.peers import Peers
 from replication.runtime.actor import ActorScheduler
 from replication.runtime.environment import Environment
 from replication.runtime.promise import Promise, rejected, resolved, spawn
+from replication.runtime.task_pool import TaskPool
 
 _logger = structlog.get_logger("plait.node")
 
@@ -133,7 +134,7 @@ class Metadata:
         """Called when the Raft role of the local catalogue replica changes."""
         self._bootstrap = bootstrap
         self._clock = environment.clock
-        self._tasks = environment.tasks
+        self._tasks = TaskPool(scheduler, environment.tasks)
         self._peers = peers
         self._rpc = CatalogueRpc(
             peers,

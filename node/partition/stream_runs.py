@@ -42,7 +42,8 @@ from node.structures.paged_ranges import paged
 from node.structures.ranges import Range
 from plait.wire.batch import read_header
 from plait.wire.errors import OutcomeUnknown, PlaitError, StorageDamaged
-from replication.runtime.promise import Promise, resolved
+from replication.runtime.environment import Tasks
+from replication.runtime.promise import Promise, complete, next_round, resolved
 
 _logger = structlog.get_logger("plait.partition")
 
@@ -68,6 +69,7 @@ class RunReplica(StreamReplica, Protocol):
     """The parts of `Partition` that `StreamRuns` uses."""
 
     publishes: PublishHandler
+    tasks: Tasks
 
     @property
     def leader(self) -> PartitionLeader | None: ...
@@ -101,7 +103,7 @@ class StreamRuns:
         if reply is None:
             reply = self._running[request_id] = Promise()
             reply.then(partial(self._forget, request_id))
-            self._replica.stream.coroutines.start(reply, self._run, request_id, steps, appends)
+            self._replica.tasks.spawn("stream run", complete, reply, self._run(request_id, steps, appends))
         return reply
 
     def _forget(self, request_id: tuple[int, int], _: object) -> None:
@@ -201,7 +203,7 @@ class _Attempt:
         try:
             await place.wait()
             if pipeline.busy:  # its last read may still be in the partition's mailbox, which must not be overtaken
-                await self._replica.stream.coroutines.next_round().wait()
+                await next_round(self._replica.tasks).wait()
             group = self._state.stream_groups.groups.get(name)
             if group is None:
                 return self._start(lookups, stable_id, ExpectedCursor(name, None, []))

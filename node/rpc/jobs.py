@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Any, Self, TypeVar
 
-import trio
 from msgspec import msgpack
 
 from cluster.model.features import LEVEL_11
@@ -16,7 +15,6 @@ from node.partition.jobs.requests import JobRequests
 from node.partition.mailbox import Submit
 from node.rpc.base import PartitionRpc, rpc
 from node.rpc.partition import SettleReceivedRpc
-from plait.wire.errors import NotLeader
 from plait.wire.jobs import JobPage, JobReport
 from replication.peers.channels import Response
 from replication.runtime.promise import Promise, spawn
@@ -59,19 +57,9 @@ class _JobRpc(PartitionRpc[T]):
         if partition.failure is not None:
             promise.reject(partition.refusal())
             return
-        scope = trio.CancelScope()
-
-        async def run() -> T:
-            try:
-                with scope:
-                    return await self.run(partition.jobs)
-            except trio.Cancelled:  # the replica is closing
-                promise.reject(partition.refusal())
-                raise
-            raise NotLeader("the caller has left")
-
-        promise.when_abandoned(scope.cancel)
-        spawn(partition.tasks, f"{partition.name}/jobs", run()).then(promise.complete_from)
+        running = spawn(partition.tasks, f"{partition.name}/jobs", self.run(partition.jobs), cancellable=True)
+        running.then(promise.complete_from)
+        promise.when_abandoned(running.abandon)
 
 
 @rpc(471, since=LEVEL_11, read_only=True)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import types
-from collections.abc import Awaitable, Callable, Generator, Iterable
-from threading import local
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from types import CoroutineType
 from typing import Any, Generic, TypeVar
 
 import structlog
@@ -12,21 +11,12 @@ import trio
 
 from plait.wire.errors import InternalError, PlaitError
 from replication.runtime.environment import Tasks
+from replication.runtime.task_pool import Sleep, rest_of, run_until_wait
 
 T = TypeVar("T")
 U = TypeVar("U")
 
 _logger = structlog.get_logger("plait.actors")
-
-
-class _Thread(local):
-    """One process may run brokers in several threads. A context variable would leak into spawned tasks."""
-
-    is_in_turn = False
-    """Whether the running coroutine belongs to `Coroutines` (coroutines.py), and not to a trio task."""
-
-
-THREAD = _Thread()
 
 
 class Promise(Generic[T]):
@@ -139,17 +129,14 @@ class Promise(Generic[T]):
 
     async def wait(self) -> T:
         """Wait for completion, then return the value or raise the error."""
-        if self.done:
-            pass
-        elif THREAD.is_in_turn:
-            await _suspend(self)
-        else:
-            event = trio.Event()
-            self.then(lambda _: event.set())
+        if not self.done:
+            sleep = Sleep()
+            self.then(sleep.wake)
             try:
-                await event.wait()
+                await sleep.wait(self)
             finally:
-                self.abandon()
+                if not self.done:
+                    self.abandon()
         return self.result()
 
     def result(self) -> T:
@@ -169,11 +156,6 @@ class Promise(Generic[T]):
                     callback(self)
                 except Exception as error:  # a bug in it must not crash the code that completes the promise
                     _logger.error("answer not taken", exc_info=error)
-
-
-@types.coroutine
-def _suspend(promise: Promise[Any]) -> Generator[object, None, None]:
-    yield promise
 
 
 def resolved(value: T) -> Promise[T]:
@@ -206,20 +188,71 @@ def all_of(promises: Iterable[Promise[Any] | None]) -> Promise[None]:
     return result
 
 
-def spawn(tasks: Tasks, name: str, work: Awaitable[T]) -> Promise[T]:
-    """Run `work` in a new task and return a promise of its result."""
-    promise: Promise[T] = Promise()
-    tasks.spawn(name, _run, promise, work)
+def spawn(tasks: Tasks, name: str, work: Awaitable[T], cancellable: bool = False) -> Promise[T]:
+    """Like `start`, but log any exception other than a PlaitError, and fail with an InternalError instead."""
+    return start(tasks, name, work, cancellable, _LoggingPromise())
+
+
+def start(
+    tasks: Tasks, name: str, work: Awaitable[T], cancellable: bool = False, promise: Promise[T] | None = None
+) -> Promise[T]:
+    """Run `work` in a task, and return a promise of its result. Abandoning it cancels `cancellable` work."""
+    promise = promise or Promise()
+    tasks.spawn(name, _complete_unless_abandoned if cancellable else complete, promise, work)
     return promise
 
 
-async def _run(promise: Promise[T], work: Awaitable[T]) -> None:
+class _LoggingPromise(Promise[T]):
+    __slots__ = ()
+
+    def reject(self, error: Exception) -> None:
+        if not isinstance(error, PlaitError):
+            structlog.get_logger("plait.node").error("request failed", exc_info=error)
+            error = InternalError(
+                "internal error; the request may or may not have taken effect; see the broker's log"
+            )
+        super().reject(error)
+
+
+def start_now(tasks: Tasks, name: str, work: Coroutine[Any, Any, T], cancellable: bool) -> Promise[T]:
+    """Like `start`, but return only once the work waits. That must be for a promise, before it uses trio."""
     try:
-        promise.resolve(await work)
-    except PlaitError as error:
+        awaited = run_until_wait(work)
+    except StopIteration as end:
+        return resolved(end.value)
+    except Exception as error:  # passed to the caller
+        return rejected(error)
+    assert isinstance(awaited, Promise), f"{name} has used trio before its first wait"
+    promise: Promise[T] = Promise()
+
+    def resume(_: object) -> None:
+        start(tasks, name, rest_of(work), cancellable, promise)
+
+    awaited.then(resume)
+    if cancellable:
+        promise.when_abandoned(awaited.abandon)
+    return promise
+
+
+def next_round(tasks: Tasks) -> Promise[None]:
+    """Return a promise. A task that waits for it continues after the actors that are ready now have run."""
+    return start(tasks, "next round", resolved(None).wait())
+
+
+async def complete(promise: Promise[T], work: Awaitable[T]) -> None:
+    try:
+        value = await work
+    except Exception as error:  # passed to the caller
         promise.reject(error)
-    except Exception as error:  # a bug in one request must not stop the node or leave the caller waiting
-        structlog.get_logger("plait.node").error("request failed", exc_info=error)
-        promise.reject(
-            InternalError("internal error; the request may or may not have taken effect; see the broker's log")
-        )
+    else:
+        promise.resolve(value)
+
+
+async def _complete_unless_abandoned(promise: Promise[T], work: Awaitable[T]) -> None:
+    if promise.abandoned:
+        if isinstance(work, CoroutineType):
+            work.close()
+        return
+    with trio.CancelScope() as scope:
+        promise.when_abandoned(scope.cancel)
+        await complete(promise, work)

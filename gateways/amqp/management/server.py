@@ -57,7 +57,7 @@ class ManagementGateway(HttpListener):
         scope = trio.CancelScope()
         # A change is completed even if its client leaves.
         request.cancel = scope.cancel if request.method in (b"GET", b"HEAD") else _carry_on
-        self.env.tasks.spawn("rabbitmq api request", self._respond, request, scope)
+        self.around.broker.tasks.spawn("rabbitmq api request", self._respond, request, scope)
 
     def refusal(self, status: int, message: str, headers: Headers) -> HttpResponse:
         return json_response(

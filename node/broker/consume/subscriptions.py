@@ -10,12 +10,11 @@ notice.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-import trio
 from msgspec import convert
 from msgspec.structs import replace
 
@@ -50,7 +49,6 @@ from node.partition.reading.fetch import Fetched
 from node.rpc.consumer_groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
 from node.rpc.partition import FindOffsetRpc, SeekSharedRpc, SubscribeRpc
 from plait.wire.errors import (
-    Closed,
     NotFound,
     PlaitError,
     StaleGeneration,
@@ -180,7 +178,7 @@ class TopicSubscriptions(BrokerService):
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
         """Return a stream subscription's offsets, waiting up to `wait_ms` for a seek newer than epoch `known`."""
-        return self._spawn_cancellable("position", self._position(topic, name, known, wait_ms))
+        return self._spawn("position", self._position(topic, name, known, wait_ms), cancellable=True)
 
     async def prepare_partitions(self, topic: Topic, partitions: int) -> None:
         """Commit offset 0 for each stream subscription in the partitions that a resize is about to add.
@@ -236,20 +234,7 @@ class TopicSubscriptions(BrokerService):
     ) -> Promise[Fetched]:
         """Filter the records that `fetch` returns; see `fetch_filtered`."""
         fetching = fetch_filtered(fetch, record_filter, offset, max_bytes, wait_ms, self._clock, self._tasks)
-        return self._spawn_cancellable("fetch", fetching)
-
-    def _spawn_cancellable(self, name: str, work: Awaitable[T]) -> Promise[T]:
-        """Run a read-only request in a task that is cancelled if the caller stops waiting for the result."""
-        scope = trio.CancelScope()
-
-        async def run() -> T:
-            with scope:
-                return await work
-            raise Closed("the request was abandoned")
-
-        promise: Promise[T] = self._spawn(name, run())
-        promise.when_abandoned(scope.cancel)
-        return promise
+        return self._spawn("fetch", fetching, cancellable=True)
 
     async def _sync_partitions(
         self, topic: Topic, groups: Sequence[int], subscription: str, dead_letter: str | None

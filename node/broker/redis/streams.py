@@ -35,7 +35,6 @@ from node.state.commands.redis.runs import Step
 from node.state.forward_dedup import ForwardId
 from plait.wire.batch.checks import NO_KEY, too_large
 from plait.wire.errors import BadRequest, BatchInvalid, Overloaded, PlaitError, WrongKind
-from replication.runtime.coroutines import Coroutines
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
@@ -95,8 +94,6 @@ class Streams(BrokerService):
 
     def __init__(self, context: BrokerContext, forwarder: PublishForwarder) -> None:
         super().__init__(context)
-        self.coroutines = Coroutines(forwarder.scheduler, "redis command", context.tasks)
-        """Runs the gateway's commands on streams."""
         self.fence = context.rpc.fence
         self.max_batch_bytes = context.limits.max_batch_bytes
         self._incarnation = forwarder.incarnation

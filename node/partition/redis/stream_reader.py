@@ -18,7 +18,6 @@ from node.state.redis.stream import StreamState
 from node.structures.ranges import Range, normalize
 from plait.wire.errors import Overloaded, PlaitError
 from replication.runtime.actor import ActorScheduler
-from replication.runtime.coroutines import Coroutines, move_to_task
 from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 
@@ -67,7 +66,6 @@ class StreamReader:
     """Reads by ID (`Partition.stream`). The caller confirms leadership first. Methods raise PlaitError."""
 
     def __init__(self, replica: StreamReplica, log: RecordLog, tasks: Tasks, cache: EntryCache) -> None:
-        self.coroutines = Coroutines(replica.scheduler, f"{replica.name}/stream", tasks)
         self.replica = replica
         self._tasks = tasks
         self._state = replica.state
@@ -148,7 +146,6 @@ class StreamReader:
 
     async def wait(self, offset: int, wait_ms: float) -> None:
         """Wait until a record at or after `offset` is readable, or for `wait_ms`. Raises if leadership ends."""
-        await move_to_task()  # Redis commands start outside a trio task, and the timeout below needs one
         replica = self.replica
         ready = trio.Event()
 

@@ -8,8 +8,6 @@ Each stream ID is packed into one integer, so `id + 1` is the next possible ID.
 
 An offset is "live" unless its entry was deleted, trimmed or aborted. An `Entry` is a Raft log entry. It holds a
 batch of records, each of which is one `StreamEntry`. A "block" is a cached list of consecutive stream entries.
-
-Redis commands start outside a trio task, for speed. So `move_to_task` precedes every wait for a disk or thread.
 """
 
 from __future__ import annotations
@@ -33,7 +31,6 @@ from plait.wire.batch.header import HEADER_BYTES, read_header
 from plait.wire.batch.records import Record, iterate_run, records_of
 from plait.wire.errors import BatchInvalid, StorageDamaged
 from replication.machine.interface import Entry
-from replication.runtime.coroutines import move_to_task
 from replication.runtime.environment import Tasks
 
 POSITIONS_MAX = 2_048
@@ -184,7 +181,6 @@ class StreamScan:
         state = self._state
         while (offset := state.last_stable_offset) < state.next_offset:
             if not (entries := self._log.cached_from_offset(offset, ONE_BATCH)):
-                await move_to_task()
                 entries = await self._log.read_from_offset(offset, ONE_BATCH)
             if (entry := _containing(entries, offset)) is not None:
                 return BatchIds(entry).between(offset, offset)[0] - 1
@@ -316,7 +312,6 @@ class StreamScan:
         batch = None if rest else decode_inline(work, entry.record_count)
         if batch is not None:
             return batch
-        await move_to_task()
         return await decode_in_thread(self._tasks, work)
 
     async def _batch(self, offset: int, read_from: int, read_bytes: int) -> Entry | None:
@@ -326,7 +321,6 @@ class StreamScan:
         """
         if (entry := self._in_memory(offset)) is not None:
             return entry
-        await move_to_task()
         # A read from an earlier offset may end before `offset`, and is then followed by a direct one.
         starts = (offset,) if read_from == offset else (read_from, offset)
         for start in starts:

@@ -16,7 +16,6 @@ from node.records.redis.stream_ids import ID_MAX, Trim
 from node.state.commands.redis import stream_references
 from node.state.commands.redis.stream_references import References, TrimPosition, first_needed, plan_trim, trim_end
 from node.state.machine import PartitionState
-from replication.runtime.coroutines import move_to_task
 from replication.runtime.promise import Promise
 
 
@@ -53,6 +52,5 @@ async def trim_with_references(
             removed += count
         else:  # this step removes nothing, so only let other work run
             position = step.following
-            await move_to_task()
             await trio.lowlevel.checkpoint()
     return removed

@@ -28,7 +28,6 @@ from node.rpc.redis.streams import StreamChangeRpc, StreamRpc
 from node.state.commands.redis.stream_groups import Operation, list_pending, summarize_pending
 from node.state.redis.stream_groups import lag
 from plait.wire.errors import Unavailable
-from replication.runtime.coroutines import move_to_task
 
 LOAD_BYTES = 4 << 20
 """The size after which a response takes no more entries."""
@@ -96,7 +95,6 @@ class WaitForGroupRpc(StreamRpc[None]):
     max_wait_ms: int
 
     async def run(self, partition: Partition) -> None:
-        await move_to_task()  # a StreamRpc starts outside a trio task, but a timeout needs one
         state = partition.state
         changed = trio.Event()
         current = state.last_stable_offset, state.stream_groups.version

@@ -35,8 +35,7 @@ from node.state.compaction import GAPS_MAX
 from node.state.redis.stream_idempotence import IdempotenceInfo
 from plait.wire.batch import read_header
 from plait.wire.errors import LimitReached, OutcomeUnknown, Overloaded, PlaitError
-from replication.runtime.coroutines import move_to_task
-from replication.runtime.promise import Promise
+from replication.runtime.promise import Promise, start
 
 T = TypeVar("T")
 DELETES_PER_COMMAND = 200
@@ -51,7 +50,7 @@ class StreamPage(NamedTuple):
 
 
 class StreamRpc(PartitionRpc[T]):
-    """Base class for RPCs that run as a coroutine on the leader; see replication/runtime/coroutines.py."""
+    """Base class for RPCs that run as a coroutine on the leader."""
 
     IS_FENCED = True
 
@@ -64,7 +63,7 @@ class StreamRpc(PartitionRpc[T]):
         raise NotImplementedError
 
     def serve(self, partition: Partition, promise: Promise[T]) -> None:
-        partition.stream.coroutines.start(promise, self._run_as_leader, partition)
+        start(partition.tasks, "stream request", self._run_as_leader(partition), self.wait_ms > 0, promise)
 
     async def _run_as_leader(self, partition: Partition) -> T:
         try:
@@ -203,7 +202,6 @@ class ReadStreamRpc(StreamRpc[StreamPage]):
         end = partition.state.last_stable_offset  # taken before the read, so that `wait` misses no new entry
         entries = await read()
         if not entries and self.max_wait_ms:
-            await move_to_task()  # a StreamRpc starts outside a trio task, but a timeout needs one
             with trio.move_on_after(self.max_wait_ms / 1_000):
                 while not entries:
                     await partition.stream.wait(end, self.max_wait_ms)
@@ -242,10 +240,10 @@ class DeleteEntriesRpc(StreamChangeRpc[int]):
     async def run(self, partition: Partition) -> int:
         await partition.stream.check_stable(self.ids)
         deletes: list[Promise[int]] = []
-        for start in range(0, len(self.ids), DELETES_PER_COMMAND):
+        for first in range(0, len(self.ids), DELETES_PER_COMMAND):
             if len(deletes) >= DELETE_COMMANDS_IN_FLIGHT:
                 await deletes[-DELETE_COMMANDS_IN_FLIGHT].wait()
-            offsets = await partition.stream.find(self.ids[start : start + DELETES_PER_COMMAND])
+            offsets = await partition.stream.find(self.ids[first : first + DELETES_PER_COMMAND])
             if offsets:
                 check_gaps(partition)
                 command = streams.delete([[offset, entry_id] for entry_id, offset in offsets.items()])

@@ -18,6 +18,7 @@ import psutil
 
 WAIT_S = 90
 """For a whole case, with its set-up."""
+METRICS_CACHE_S = 0.2
 HOST = "127.0.0.1"
 BODY = os.urandom(50).hex().encode()
 _names = itertools.count()
@@ -64,6 +65,7 @@ class Broker:
     plait_ports: dict[str, int]
     """Empty for a peer."""
     login: tuple[str, str] = ("guest", "guest")
+    _scraped_s: float = 0
 
     @property
     def is_plait(self):
@@ -107,7 +109,9 @@ class Broker:
     def _syncs(self):
         if not self.is_plait:
             return 0
+        time.sleep(max(0, self._scraped_s + METRICS_CACHE_S - time.monotonic()))
         metrics = http_get(self.plait_ports["http"], "/metrics").decode()
+        self._scraped_s = time.monotonic()
         return float(re.search(r"^plait_wal_syncs_total\S* (\S+)", metrics, re.MULTILINE)[1])
 
     def _wait_until_quiet(self):

@@ -11,7 +11,7 @@ from node.broker.redis.stream_calls import StreamCalls
 from node.broker.redis.stream_groups import Claim, Delivery, GroupRead, StreamGroupHandle
 from node.broker.redis.streams import Append
 from plait.wire.errors import PlaitError
-from replication.runtime.promise import Promise
+from replication.runtime.promise import start_now
 from tests.sim.cluster.gateways.workload import Client, Workload, surely, until
 
 if TYPE_CHECKING:
@@ -82,9 +82,8 @@ class RedisGroups(Workload):
         value = client.next_value()
         adds = client.random.random() < 0.3 and not self.healed.is_set()
         added = batch.add_append(STREAM, Append(None, value, NO_HEADERS)) if adds else None
-        results = [Promise() for _ in range(client.random.randint(2, 5))]
-        for result in results:
-            streams.coroutines.start_now(result, group.read, GroupRead(client.name.encode(), limit=2))
+        reads = [group.read(GroupRead(client.name.encode(), limit=2)) for _ in range(client.random.randint(2, 5))]
+        results = [start_now(client.broker.tasks, "read", read, cancellable=False) for read in reads]
         calls.batch = None
         try:
             await batch.send_transaction()
