@@ -218,7 +218,8 @@ class Channel(Scope):
     def _start(self, command: Command) -> Awaitable[None] | None:
         """Run a command, and return the rest of its work if it has to wait."""
         try:
-            if type(command) not in _PIPELINED and self._in_flight() is not None:
+            is_get = type(command) is methods.BasicGet  # its handler waits for the acknowledgements
+            if type(command) not in _PIPELINED and self._in_flight(only_publishes=is_get) is not None:
                 return self._after_in_flight(command)
             return self._handle(command)
         except Exception as error:  # `explain` logs a bug, which closes only this connection

@@ -226,9 +226,8 @@ class _Fetched:
         self.timeout_ms = timeout_ms
         self.has_own_timeout = False
 
-    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None] | None:
-        # A call without items asks a source to send any acks that it is holding back. This source holds none back.
-        return self._settle(partition, action, items) if items else None
+    def settle(self, partition: int, action: str, items: Sequence[Item]) -> Promise[None]:
+        return self._settle(partition, action, items)
 
 
 class Gets(ChannelState):
@@ -244,15 +243,22 @@ class Gets(ChannelState):
 
     async def get(self, method: methods.BasicGet) -> None:
         queue = self.channel.queue_name(method.queue)
-        # A client that works through a backlog does not wait for dead letters, unless it then finds nothing.
-        if queue == self._draining and await self._try_get(queue, method.no_ack):
-            return
+        unacked = self._consumers.unacked
+        settled = unacked.settled()
+        # A client that works through a backlog does not wait for dead letters, unless it then finds nothing. Its
+        # ack shares a round with the next lease.
+        if queue == self._draining:
+            if not unacked.settles_only_acks:
+                await settled.wait()
+            if await self._try_get(queue, method.no_ack, settled):
+                return
+        await settled.wait()
         await wait_for_dead_letters(self.channel, queue)
-        if not await self._try_get(queue, method.no_ack):
+        if not await self._try_get(queue, method.no_ack, settled):
             self.channel.send(methods.BasicGetEmpty())
 
-    async def _try_get(self, queue: str, no_ack: bool) -> bool:
-        """Deliver a message. Return False if the queue is empty."""
+    async def _try_get(self, queue: str, no_ack: bool, settled: Promise[None]) -> bool:
+        """Deliver a message, after the earlier ones are `settled`. Return False if the queue is empty."""
         channel = self.channel
         request_id = channel.session.env.random.randbytes(8).hex()
         options = ReceiveOptions(
@@ -261,6 +267,7 @@ class Gets(ChannelState):
         receiving = channel.broker.receiver.receive(queue, "", options)
         try:
             received = await receiving.wait()
+            await settled.wait()
         except PlaitError as error:
             raise explain_consume(channel, queue, error) from None
         finally:

@@ -71,6 +71,8 @@ class Unacked:
         """The ordered set of settlements that have not committed."""
         self._unsent_settled: Promise[None] | None = None
         """Resolves when what is now in `_unsent` has committed."""
+        self.settles_only_acks = True
+        """Whether the settlements that have not committed are all acks."""
         self._timer = trio.CancelScope()
         self._timer_ns = _NEVER_NS
         """When `_watch` next checks for timeouts, or _NEVER_NS if no check is scheduled."""
@@ -133,6 +135,8 @@ class Unacked:
     def settle(self, deliveries: Iterable[Delivery], action: str) -> None:
         """Settle deliveries at the end of the turn, with one command for each partition and action."""
         unsent = self._unsent
+        if action != "ack":
+            self.settles_only_acks = False
         for source, partition, lease_id, offset, _ in deliveries:
             source.unacked -= 1
             items = unsent.get((source, partition, action))
@@ -171,6 +175,7 @@ class Unacked:
         del self._settling[settled]
         if not self._settling:
             self._delayed.clear()
+            self.settles_only_acks = True
 
     def _hurry(self) -> None:
         """Send the collected settlements and have delayed acks committed, since the channel waits for them."""

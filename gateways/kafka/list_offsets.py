@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
-
-import trio
 
 from gateways.kafka.errors import Code, KafkaError
 from gateways.kafka.fetch import reads_uncommitted
@@ -13,9 +12,9 @@ from gateways.kafka.offsets_topic import locate_in_offsets
 from gateways.kafka.schemas.list_offsets import DELETE_RECORDS, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH
 from gateways.kafka.session import Handlers, Request, Response
 from gateways.kafka.topics import Topics
-from node.broker import TopicView
+from node.broker import Located, TopicView
 from plait.wire.errors import PlaitError, SettingInvalid
-from replication.runtime.pacing import ITEMS_PER_CHECK
+from replication.runtime.promise import Promise, resolved, start
 
 EARLIEST_LOCAL = -4
 LATEST_TIERED = -5
@@ -32,14 +31,16 @@ _SPECIAL_TIMESTAMPS = {
 PARTITIONS_AT_ONCE = 64
 """Maximum partitions that one request works on concurrently."""
 
-Serve = Callable[[TopicView, int, Any, int], Awaitable[Response]]
+Serve = Callable[[TopicView, int, Any, int], Promise[Response]]
 """Serves one partition, given the topic, the partition's number, its request and its leader epoch."""
 
 
 async def list_offsets(request: Request) -> Response:
     uncommitted = reads_uncommitted(request.body)
 
-    async def serve(topic: TopicView, partition: int, wanted: Any, epoch: int) -> Response:
+    tasks = request.session.node.tasks
+
+    def serve(topic: TopicView, partition: int, wanted: Any, epoch: int) -> Promise[Response]:
         # `at` says what to look up: a time in ms, or the name that a negative timestamp stands for, such as "end".
         at = wanted.timestamp
         if at < 0:
@@ -50,20 +51,25 @@ async def list_offsets(request: Request) -> Response:
                 raise KafkaError(Code.UNSUPPORTED_VERSION)
         if topic.is_offsets_topic:
             is_tiered = wanted.timestamp in (LATEST_TIERED, EARLIEST_PENDING_UPLOAD)
-            return {} if is_tiered else await locate_in_offsets(request, partition, at)
+            return (
+                resolved({}) if is_tiered else start(tasks, "offsets", locate_in_offsets(request, partition, at))
+            )
         if at == "local":
-            return await _tier_offset(request, topic.name, partition, wanted.timestamp)
-        located = await request.broker.logs.locate(topic.name, partition, at, uncommitted).wait()
-        if at in ("start", "end"):
-            # Clients compare positions by leader epoch first. So the reported epoch must not be higher than that
-            # of the record at the offset. The current epoch is safe only at the high watermark, where no record
-            # exists yet. Any other offset gets -1, for unknown.
-            is_high_watermark = at == "end" and uncommitted
-            return {"offset": located.offset, "leader_epoch": epoch if is_high_watermark else -1}
-        match = located.match
-        if match is None:  # no record qualifies, so the response keeps its default fields
-            return {}
-        return {"offset": located.offset, "timestamp": match.timestamp_ms, "leader_epoch": match.leader_epoch}
+            return start(tasks, "offsets", _tier_offset(request, topic.name, partition, wanted.timestamp))
+
+        def describe(located: Located) -> Response:
+            if at in ("start", "end"):
+                # Clients compare positions by leader epoch first. So the reported epoch must not be higher than
+                # that of the record at the offset. The current epoch is safe only at the high watermark, where no
+                # record exists yet. Any other offset gets -1, for unknown.
+                is_high_watermark = at == "end" and uncommitted
+                return {"offset": located.offset, "leader_epoch": epoch if is_high_watermark else -1}
+            match = located.match
+            if match is None:  # no record qualifies, so the response keeps its default fields
+                return {}
+            return {"offset": located.offset, "timestamp": match.timestamp_ms, "leader_epoch": match.leader_epoch}
+
+        return request.broker.logs.locate(topic.name, partition, at, uncommitted).map(describe)
 
     return await _each_partition(request, "name", "partition_index", serve)
 
@@ -89,19 +95,23 @@ async def offset_for_leader_epoch(request: Request) -> Response:
         is_known = 0 <= wanted.leader_epoch <= epoch
         return {"leader_epoch": wanted.leader_epoch, "end_offset": end} if is_known else {}
 
-    return await _each_partition(request, "topic", "partition", serve)
+    return await _each_partition(request, "topic", "partition", _in_tasks(request, serve))
 
 
 async def delete_records(request: Request) -> Response:
     async def serve(topic: TopicView, partition: int, wanted: Any, _: int) -> Response:
         before = None if wanted.offset == -1 else wanted.offset  # -1 asks to delete up to the high watermark
         try:
-            start = await request.broker.logs.delete_records(topic.name, partition, before).wait()
+            first = await request.broker.logs.delete_records(topic.name, partition, before).wait()
         except SettingInvalid as error:
             raise KafkaError(Code.POLICY_VIOLATION, error.message) from None
-        return {"low_watermark": start}
+        return {"low_watermark": first}
 
-    return await _each_partition(request, "name", "partition_index", serve)
+    return await _each_partition(request, "name", "partition_index", _in_tasks(request, serve))
+
+
+def _in_tasks(request: Request, serve: Callable[[TopicView, int, Any, int], Awaitable[Response]]) -> Serve:
+    return lambda *partition: start(request.session.node.tasks, "kafka partition", serve(*partition))
 
 
 async def _each_partition(request: Request, name_field: str, number_field: str, serve: Serve) -> Response:
@@ -137,27 +147,28 @@ async def _each_partition(request: Request, name_field: str, number_field: str, 
                 seen.add(identity)
                 work.append((topic, requested, result))
 
-    # A request with up to PARTITIONS_AT_ONCE partitions is short, but a larger one could block the event loop.
-    # The pacer can pause its caller once per ITEMS_PER_CHECK of cost. The workers share it, so each partition is
-    # charged that full cost. Otherwise only the worker that reached the total would pause, and the others run on.
-    needs_pacing = len(work) > PARTITIONS_AT_ONCE
-    cost = ITEMS_PER_CHECK if needs_pacing else 0
+    running: deque[tuple[Promise[Response], Response]] = deque()
 
-    async def worker() -> None:
-        while work:
-            topic, requested, result = work.pop()
-            await request.pacer.admit(cost)
-            try:
-                epoch = topics.check_leader(
-                    topic, result[number_field], getattr(requested, "current_leader_epoch", -1)
-                )
-                result.update(await serve(topic, result[number_field], requested, epoch))
-            except (KafkaError, PlaitError) as error:
-                result["error_code"] = request.code(error)
+    async def finish_oldest() -> None:
+        served, result = running.popleft()
+        try:
+            result.update(await served.wait())
+        except (KafkaError, PlaitError) as error:
+            result["error_code"] = request.code(error)
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(len(work), PARTITIONS_AT_ONCE)):
-            nursery.start_soon(worker)
+    for topic, requested, result in work:
+        await request.pacer.admit()
+        try:
+            epoch = topics.check_leader(
+                topic, result[number_field], getattr(requested, "current_leader_epoch", -1)
+            )
+            running.append((serve(topic, result[number_field], requested, epoch), result))
+        except (KafkaError, PlaitError) as error:
+            result["error_code"] = request.code(error)
+        if len(running) >= PARTITIONS_AT_ONCE:
+            await finish_oldest()
+    while running:
+        await finish_oldest()
     return {"topics": responses}
 
 

@@ -19,6 +19,9 @@ class NoGroup(RedisError):
 
 
 class GroupAccess:
+    stream: TopicView
+    """The one that `run` has last used."""
+
     def __init__(
         self,
         request: Request,
@@ -27,27 +30,33 @@ class GroupAccess:
         no_key: str = "",
         no_group: str = "",
         no_key_code: str = "NOGROUP",
+        option: str = "",
     ) -> None:
-        """`no_key` and `no_group` replace the usual error text."""
+        """`no_key` and `no_group` replace the usual error text, and `option` ends it."""
         self.key = key
         self._request = request
         self._name = name
-        self._no_key = no_key or missing_text(key, name)
-        self._no_group = no_group or self._no_key
+        self._no_key = no_key
+        self._no_group = no_group
         self._no_key_code = no_key_code
+        self._option = option
+
+    def _missing_key(self) -> str:
+        return self._no_key or missing_text(self.key, self._name) + self._option
 
     async def run(self, operation: Callable[[StreamGroupHandle], Awaitable[T]], create: bool = False) -> T:
         """Raises NoGroup. With `create`, a missing stream is created."""
 
         async def on_stream(topic: TopicView) -> tuple[T]:
+            self.stream = topic
             return (await operation(self._request.broker.stream_groups.open(topic.name, self._name)),)
 
         try:
             result = await Keys(self._request.session).run(self.key, on_stream, create=create)
         except GroupMissing:
-            raise NoGroup(self._no_group, "NOGROUP") from None
+            raise NoGroup(self._no_group or self._missing_key(), "NOGROUP") from None
         if result is None:
-            raise NoGroup(self._no_key, self._no_key_code)
+            raise NoGroup(self._missing_key(), self._no_key_code)
         return result[0]
 
     async def require(self) -> None:

@@ -12,14 +12,16 @@ from msgspec import Struct
 from gateways.redis.arguments import integer
 from gateways.redis.entry import entry_reply
 from gateways.redis.errors import SYNTAX, RedisError, text
-from gateways.redis.group_access import GroupAccess, missing_text
+from gateways.redis.group_access import GroupAccess
+from gateways.redis.keys import Keys
 from gateways.redis.replies import NULL_ARRAY, Pairs, Reply
 from gateways.redis.session import Context, Request
 from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import format_id, parse_id
 from gateways.redis.table import Handlers
+from node.broker import TopicView
 from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
-from node.broker.redis.streams import ID_MAX
+from node.broker.redis.streams import ID_MAX, WAIT_MS_MAX, Glance, Waiter
 from plait.wire.errors import PlaitError
 
 
@@ -29,8 +31,15 @@ class _Source(Struct):
     access: GroupAccess
     after_id: int | None
     """Where to read the consumer's pending entries from, or None for new entries."""
-    wait_on: tuple[StreamGroupHandle, Wakeup] | None = None
-    """After a read that found nothing: the group, and what to wait for before reading again."""
+    idle: tuple[TopicView, Wakeup] | None = None
+    """While the stream is known to have nothing to deliver: what to wait for before reading again."""
+
+    def note(self, seen: tuple[TopicView, Glance] | None) -> None:
+        self.idle = None
+        if seen is not None and self.after_id is None:
+            stream, glance = seen
+            if glance.read_id is not None and glance.read_id >= glance.last_id:
+                self.idle = stream, Wakeup(glance.end_offset, glance.version, after_ms=None)
 
     async def read(self, read: GroupRead, group: StreamGroupHandle) -> list[Reply] | None:
         """Run the request `read` on this stream. Return None if it asks for new entries and there are none."""
@@ -38,7 +47,7 @@ class _Source(Struct):
             return list(map(delivery_reply, await group.read_history(read.consumer, self.after_id, read.limit)))
         deliveries, wakeup = await group.read(read)
         if not deliveries:
-            self.wait_on = group, wakeup
+            self.idle = self.access.stream, wakeup
             return None
         if read.min_idle_ms is None:
             return list(map(delivery_reply, deliveries))
@@ -56,14 +65,22 @@ class _BlockedReads:
 
 async def read_group(request: Request) -> Reply:
     name, read, block_ms, streams = _parse(request.args)
-    sources = []
     stream_count = len(streams) // 2
-    for key, position in zip(streams[:stream_count], streams[stream_count:], strict=True):
-        access = GroupAccess(request, key, name, missing_text(key, name) + " in XREADGROUP with GROUP option")
-        if stream_count > 1:  # a missing group must fail the command before any stream delivers
+    keys = streams[:stream_count]
+    sources = []
+    for key, position, seen in zip(
+        keys, streams[stream_count:], await _glance(request, keys, name, read), strict=True
+    ):
+        access = GroupAccess(request, key, name, option=" in XREADGROUP with GROUP option")
+        has_group = seen is not None and seen[1].read_id is not None
+        if stream_count > 1 and not has_group:  # a missing group must fail the command before any stream delivers
             await access.require()
-        async with access.parsing():  # reports a missing group in preference to an invalid ID
-            sources.append(_Source(access, _parse_position(position)))
+        source = _Source(access, after_id=None)
+        if position != b">":
+            async with access.parsing():  # reports a missing group in preference to an invalid ID
+                source.after_id = _parse_position(position)
+        source.note(seen)
+        sources.append(source)
     clock = request.session.env.clock
     # BLOCK 0 waits forever. Without BLOCK, `block_ms` is None and the deadline is not used.
     deadline_s = clock.monotonic_ns() / 1e9 + (block_ms / 1_000 if block_ms else float("inf"))
@@ -81,22 +98,36 @@ async def read_group(request: Request) -> Reply:
     identity = (request.broker.names.name, request.session.database, name, read.min_idle_ms, *streams)
     lock = locks.setdefault(identity, trio.StrictFIFOLock())
     is_behind_another = lock.locked()
-    with trio.move_on_after(left_s()) as waiting:
-        await lock.acquire()
-    if waiting.cancelled_caught:
-        return NULL_ARRAY
+    if is_behind_another:
+        with trio.move_on_after(left_s()) as waiting:
+            await lock.acquire()
+        if waiting.cancelled_caught:
+            return NULL_ARRAY
+    else:
+        lock.acquire_nowait()
     try:
-        if is_behind_another:  # entries may have arrived while another read had the lock
-            by_stream = await _read_all(sources, read)
-            if by_stream:
+        while True:
+            if not is_behind_another:  # otherwise entries may have arrived while another read had the lock
+                woken = await _wait(request, sources, left_s() * 1_000)
+                if by_stream := await _read_all(woken, read):
+                    return by_stream
+                if left_s() == 0:
+                    return NULL_ARRAY
+            is_behind_another = False
+            for source, seen in zip(sources, await _glance(request, keys, name, read), strict=True):
+                source.note(seen)
+            if by_stream := await _read_all(sources, read):
                 return by_stream
-        while left_s() > 0 and await _wait(sources, left_s()):
-            by_stream = await _read_all(sources, read)
-            if by_stream:
-                return by_stream
-        return NULL_ARRAY
     finally:
         lock.release()
+
+
+async def _glance(
+    request: Request, keys: list[bytes], group: bytes, read: GroupRead
+) -> list[tuple[TopicView, Glance] | None]:
+    if read.min_idle_ms is not None:  # a stream without new entries may have some to claim
+        return [None] * len(keys)
+    return await Keys(request.session).glance(keys, group, read.consumer)
 
 
 def delivery_reply(delivery: Delivery) -> Reply:
@@ -110,6 +141,8 @@ async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
         # CLAIM does not apply to a read of pending entries. Redis then ignores it for the later streams too.
         if source.after_id is not None:
             read = read._replace(min_idle_ms=None)
+        if source.idle is not None:
+            continue
         try:
             entries = await source.access.run(partial(source.read, read))
         except (RedisError, PlaitError):
@@ -121,27 +154,20 @@ async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
     return by_stream
 
 
-async def _wait(sources: list[_Source], timeout_s: float) -> bool:
-    """Wait until one of the streams may have entries.
-
-    Return False after the timeout. An error only ends the wait: the next read reports it.
-    """
-    ready = trio.Event()
-    waits = []
-    try:
-        for source in sources:
-            assert source.wait_on is not None
-            group, wakeup = source.wait_on
-            waits.append(group.wait(wakeup))
-            waits[-1].then(lambda _: ready.set())
-        with trio.move_on_after(timeout_s):
-            await ready.wait()
-    except PlaitError:
-        return True
-    finally:
-        for wait in waits:
-            wait.abandon()
-    return ready.is_set()
+async def _wait(request: Request, sources: list[_Source], timeout_ms: float) -> list[_Source]:
+    """Return the streams that may have entries, or none if it is time to look at all again."""
+    timeout_ms = min(timeout_ms, WAIT_MS_MAX)
+    with Waiter() as waiter:
+        for index, source in enumerate(sources):
+            assert source.idle is not None
+            stream, wakeup = source.idle
+            request.broker.streams.watch(waiter, index, stream, wakeup, for_groups=True)
+            if wakeup.after_ms is not None:
+                timeout_ms = min(timeout_ms, wakeup.after_ms)
+        woken = [sources[index] for index in await waiter.wait(timeout_ms)]
+    for source in woken:
+        source.idle = None
+    return woken
 
 
 def _parse(args: list[bytes]) -> tuple[bytes, GroupRead, int | None, list[bytes]]:

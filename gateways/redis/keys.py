@@ -9,6 +9,7 @@ from cluster.model.rules import CREATED_BY_REDIS
 from gateways.redis.errors import WRONG_TYPE, RedisError
 from gateways.redis.session import Session
 from node.broker import KeyState, TopicView
+from node.broker.redis.streams import Glance
 from node.broker.redis.strings import Operation
 from plait.wire.errors import NotFound
 from plait.wire.mapping.redis_keys import name_of
@@ -111,10 +112,21 @@ class Keys:
                 if current is not None and current.topic_id == stream.topic_id:  # something else is missing
                     raise
 
-    async def created(self, keys: Sequence[bytes]) -> None:
-        """Wait until one of the keys is a stream."""
-        while not any(map(self.cached, keys)):
-            await self._session.broker.keys.wait_for_change()
+    async def created(self, key: bytes) -> None:
+        """Wait until the key is a stream."""
+        while not self.has_stream(key):
+            await self._session.broker.keys.wait_for_change(self.name(key))
+
+    async def glance(
+        self, keys: Sequence[bytes], group: bytes | None = None, consumer: bytes = b""
+    ) -> list[tuple[TopicView, Glance] | None]:
+        """Learn at once which streams have nothing to read. None means that a key must be read."""
+        broker = self._session.broker
+        if broker.stream_calls.batch is not None:  # the read must follow the batch's earlier commands
+            return [None] * len(keys)
+        streams = list(map(self.cached, keys))
+        glances = iter(await broker.streams.glance(list(filter(None, streams)), group, consumer))
+        return [(stream, glance) if stream and (glance := next(glances)) else None for stream in streams]
 
 
 def type_of(state: KeyState | None) -> str:

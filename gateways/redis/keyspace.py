@@ -103,7 +103,7 @@ class _StreamCounts:
     """The number of streams in each database, for one version of the catalogue."""
 
     def __init__(self, _: Context) -> None:
-        self.version: object = None
+        self.version = -1
         self.counts: Counter[int] = Counter()
 
 
@@ -115,8 +115,8 @@ async def dbsize(request: Request) -> Reply:
         return sum([len(page) async for page in _pages(request, [session.database])])
     await broker.keys.refresh()
     cached = session.context.shared(_StreamCounts)
-    version = session.node.keys.changed  # an event that is replaced whenever the catalogue changes
-    if cached.version is not version:
+    version = session.node.keys.changes
+    if cached.version != version:
         counts: Counter[int] = Counter()
         for number, (name, state) in enumerate(broker.keys.topics_from(0), 1):
             database, key = key_of(name)  # `key` is None for a name that no Redis key maps to

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from functools import partial
 
-import trio
 from msgspec import Struct
 
 from gateways.redis.arguments import integer
@@ -18,13 +17,15 @@ from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Handlers, Sharing
 from node.broker import TopicView
-from node.broker.redis.streams import ID_MAX, StreamInfo, StreamPage
-from plait.wire.errors import PlaitError
+from node.broker.redis.stream_groups import Wakeup
+from node.broker.redis.streams import ID_MAX, WAIT_MS_MAX, Glance, StreamInfo, StreamPage, Waiter
+from replication.runtime.environment import NS_PER_MS
+from replication.runtime.promise import start
 
 REPLY_BYTES_MAX = 128 << 20
 """Maximum size of a reply. A larger range is an error, and XREAD returns the entries up to this size."""
-POLL_MS = 10_000
-"""The longest wait at a leader. The next request then checks that it still leads."""
+STREAMS_AT_ONCE = 16
+"""How many streams' first pages one command reads together. It bounds their memory."""
 CONSECUTIVE_NS = 20_000_000
 """The longest pause between two blocking reads for which the second continues where the first ended."""
 ALL = (1 << 63) - 1
@@ -59,6 +60,9 @@ class _Reader:
 
         return await self.keys.run(key, read)
 
+    async def first_page(self, cursor: _Cursor, wait_ms: int = 0) -> StreamPage | None:
+        return cursor.page or await self.page(cursor.key, cursor.first_id, ID_MAX, cursor.count, wait_ms=wait_ms)
+
     async def complete(
         self, key: bytes, page: StreamPage | None, first_id: int, last_id: int, count: int, reverse: bool = False
     ) -> Encoded:
@@ -78,8 +82,8 @@ class _Reader:
 
 
 async def xrange(request: Request, reverse: bool) -> Reply:
-    _, key, start, end, *options = request.args
-    first_id, last_id = parse_range_start(end if reverse else start), parse_range_end(start if reverse else end)
+    _, key, begin, end, *options = request.args
+    first_id, last_id = parse_range_start(end if reverse else begin), parse_range_end(begin if reverse else end)
     count, reader = ALL, _Reader(request)
     for at in range(0, len(options), 2):
         if options[at].upper() != b"COUNT" or at + 1 == len(options):
@@ -107,6 +111,11 @@ class _Cursor(Struct):
     first_id: int
     count: int
     page: StreamPage | None = None
+    idle: tuple[TopicView, Glance] | None = None
+    """Set while the stream is known to have no entry from `first_id` on."""
+
+    def note(self, seen: tuple[TopicView, Glance] | None) -> None:
+        self.idle = seen if seen is not None and seen[1].last_id < self.first_id else None
 
 
 class _LastRead:
@@ -140,29 +149,51 @@ async def xread(request: Request) -> Reply:
     count, block_ms, keys, ids = _parse_read(request.args, request.session.env.clock.wall_ms())
     reader, last_read = _Reader(request), request.session.state(_LastRead)
     next_ids = last_read.next_ids()
-    cursors = [await _open_cursor(reader, key, after, count) for key, after in zip(keys, ids, strict=True)]
-    if block_ms is None or not request.may_block:
-        for cursor, after in zip(cursors, ids, strict=True):
-            if after in (b"$", b"+") and cursor.page is None:  # only a later entry could be returned
-                cursor.page = StreamPage([], more=False)
-        return await _read_all(reader, cursors) or NULL_ARRAY
-    for cursor, after in zip(cursors, ids, strict=True):
-        if after == b"$":
-            cursor.first_id = min(cursor.first_id, next_ids.get(cursor.key, ID_MAX + 1))
-    reply = await _read_all(reader, cursors) or await _block(request, reader, cursors, block_ms)
-    last_read.save([cursor for cursor, after in zip(cursors, ids, strict=True) if after == b"$"])
+    may_block = block_ms is not None and request.may_block
+    glances = await reader.keys.glance(keys) if may_block or len(keys) > 1 else [None]
+    cursors = []
+    for key, after, seen in zip(keys, ids, glances, strict=True):
+        if after == b"$" and seen is not None:
+            cursor = _Cursor(key, seen[1].last_id + 1, count)
+        else:
+            cursor = await _open_cursor(reader, key, after, count)
+        if may_block and after == b"$":
+            cursor.first_id = min(cursor.first_id, next_ids.get(key, ID_MAX + 1))
+        elif not may_block and after in (b"$", b"+") and cursor.page is None:  # only a later entry would count
+            cursor.page = StreamPage([], more=False)
+        cursor.note(seen)
+        cursors.append(cursor)
+    reply = await _read_all(request, reader, cursors)
+    if may_block:
+        request.waits = not reply
+        reply = reply or await _block(request, reader, cursors, block_ms or math.inf)
+        last_read.save([cursor for cursor, after in zip(cursors, ids, strict=True) if after == b"$"])
     return reply or NULL_ARRAY
 
 
-async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], block_ms: int) -> Pairs:
-    request.waits = True
-    with trio.move_on_after(block_ms / 1_000 or math.inf) as timeout:
-        async with trio.open_nursery() as nursery:
-            for cursor in cursors:
-                nursery.start_soon(_wait, reader, cursor, nursery.cancel_scope)
-    if timeout.cancelled_caught and not any(cursor.page for cursor in cursors):
-        return Pairs()
-    return await _read_all(reader, cursors)
+async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], block_ms: float) -> Pairs:
+    session = request.session
+    clock = session.env.clock
+    deadline_ms = clock.monotonic_ns() / NS_PER_MS + block_ms
+    while (left_ms := deadline_ms - clock.monotonic_ns() / NS_PER_MS) > 0:
+        with Waiter() as waiter:
+            for index, cursor in enumerate(cursors):
+                if cursor.idle is None:
+                    waiter.poll(start(session.node.tasks, "xread", _poll(reader, cursor), cancellable=True), index)
+                else:
+                    stream, glance = cursor.idle
+                    wakeup = Wakeup(glance.end_offset, glance.version, after_ms=None)
+                    request.broker.streams.watch(waiter, index, stream, wakeup, for_groups=False)
+            woken = [cursors[index] for index in await waiter.wait(min(left_ms, WAIT_MS_MAX))]
+        if not woken and left_ms <= WAIT_MS_MAX:
+            break
+        for cursor in woken:
+            await _look(reader, cursor)
+        if found := [cursor for cursor in woken if cursor.page]:
+            return await _read_all(request, reader, found)
+        for cursor, seen in zip(cursors, await reader.keys.glance([each.key for each in cursors]), strict=True):
+            cursor.note(seen)
+    return Pairs()
 
 
 async def _open_cursor(reader: _Reader, key: bytes, after: bytes, count: int) -> _Cursor:
@@ -179,33 +210,41 @@ async def _open_cursor(reader: _Reader, key: bytes, after: bytes, count: int) ->
     return _Cursor(key, last.entries[0].id, 1, last) if last and last.entries else _Cursor(key, 1, count)
 
 
-async def _read_all(reader: _Reader, cursors: list[_Cursor]) -> Pairs:
+async def _read_all(request: Request, reader: _Reader, cursors: list[_Cursor]) -> Pairs:
     reply = Pairs()
-    for cursor in cursors:
-        page = cursor.page or await reader.page(cursor.key, cursor.first_id, ID_MAX, cursor.count)
-        if page is not None and page.entries:
-            entries = await reader.complete(cursor.key, page, cursor.first_id, ID_MAX, cursor.count)
-            reply.append((cursor.key, entries))
-            cursor.first_id = reader.reached_id + 1
-            if reader.left_bytes < 0:
-                break
+    unread = [cursor for cursor in cursors if cursor.page or cursor.idle is None]
+    for first in range(0, len(unread), STREAMS_AT_ONCE):
+        together = unread[first : first + STREAMS_AT_ONCE]
+        if len(together) == 1:
+            pages = [await reader.first_page(together[0])]
+        else:
+            reads = [start(request.session.node.tasks, "xread", reader.first_page(cursor)) for cursor in together]
+            pages = [await read.wait() for read in reads]
+        for cursor, page in zip(together, pages, strict=True):
+            if page is not None and page.entries:
+                entries = await reader.complete(cursor.key, page, cursor.first_id, ID_MAX, cursor.count)
+                reply.append((cursor.key, entries))
+                cursor.first_id = reader.reached_id + 1
+                if reader.left_bytes < 0:
+                    return reply
     return reply
 
 
-async def _wait(reader: _Reader, cursor: _Cursor, waiting: trio.CancelScope) -> None:
-    """End the wait for all streams once this one has entries."""
+async def _look(reader: _Reader, cursor: _Cursor, wait_ms: int = 0) -> bool:
+    """Keep the cursor's first page if it has entries. Return whether the key is a stream."""
+    try:
+        page = await reader.first_page(cursor, wait_ms)
+    except RedisError:  # the key has another type for now, which does not end the wait in Redis either
+        return False
+    if page is not None and page.entries:
+        cursor.page = page
+    return page is not None
+
+
+async def _poll(reader: _Reader, cursor: _Cursor) -> None:
     while cursor.page is None:
-        try:
-            page = await reader.page(cursor.key, cursor.first_id, ID_MAX, cursor.count, wait_ms=POLL_MS)
-        except RedisError:  # the key has another type for now, which does not end the wait in Redis either
-            page = None
-        except PlaitError:  # the read after the wait reports it
-            break
-        if page is None:
-            await reader.keys.created([cursor.key])
-        elif page.entries:
-            cursor.page = page
-    waiting.cancel()
+        if not await _look(reader, cursor, WAIT_MS_MAX):
+            await reader.keys.created(cursor.key)
 
 
 def _parse_read(args: list[bytes], now_ms: int) -> tuple[int, int | None, list[bytes], list[bytes]]:

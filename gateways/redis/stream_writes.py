@@ -50,10 +50,10 @@ class _Plan:
 
     __slots__ = (
         "_append_options",
+        "_changes",
         "_keys",
         "_leading_args",
         "_min_id_at",
-        "_version",
         "create",
         "group",
         "key",
@@ -76,14 +76,14 @@ class _Plan:
         if leading_args[2].upper() == b"MINID":
             self._min_id_at = 4 if leading_args[3] in (b"~", b"=") else 3
         self._keys = session.node.keys
-        self._version = self._keys.changed
-        """`_keys.changed` becomes a new object whenever the cluster's metadata changes. That outdates the plan."""
+        self._changes = self._keys.changes
+        """Any change of the cluster's metadata outdates the plan."""
 
     def parse(self, args: list[bytes]) -> Append | None:
         """Return a command's entry, or None if the plan does not apply to it."""
         at = len(self._leading_args)
         fields = args[at:]
-        if not fields or len(fields) % 2 or self._keys.changed is not self._version:
+        if not fields or len(fields) % 2 or self._keys.changes != self._changes:
             return None
         if args[:at] != self._leading_args and not (self._min_id_at and self._take_min_id(args[:at])):
             return None

@@ -23,8 +23,7 @@ from node.rpc.consumer_groups import FetchOffsetsRpc
 from plait.wire.batch import BatchLimits
 from replication.peers.peers import Peers
 from replication.runtime.environment import Clock, Download, ObjectStore, Tasks, no_download
-from replication.runtime.pacing import paced
-from replication.runtime.promise import Promise, all_of, spawn
+from replication.runtime.promise import Promise, spawn
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -81,9 +80,9 @@ class BrokerService:
         case at least one must. Otherwise this raises the error.
         """
         skipped = {number for number in self._unavailable(topic) if number >= needed}
-        groups = paced(self._clock, enumerate(topic.groups))
-        calls = {number: self._rpc.call(group, request) async for number, group in groups if number not in skipped}
-        await all_of(calls.values()).wait()
+        numbers = [number for number in range(len(topic.groups)) if number not in skipped]
+        sent = await self._rpc.call_each([topic.groups[number] for number in numbers], request)
+        calls = dict(zip(numbers, sent, strict=True))
         # Leave out the transient failures of partitions that need not answer. `result` raises any other error.
         kept = {number: call for number, call in calls.items() if number < needed or not is_transient(call.error)}
         if not kept:  # all have failed, so `result` raises the first error

@@ -79,6 +79,8 @@ class _ConsumerPool(Struct):
     """When the last pull request ended."""
     archive_problem: str = ""
     """Why the next records cannot be downloaded from the archive, or an empty string."""
+    requeuing: list[LeaseItem] = field(default_factory=list)
+    """The records whose requeue this turn proposes, if their next lease may follow it in the same round."""
 
     def active(self) -> list[Consumer]:
         """Return the single active consumer, and any requests of AMQP's basic.get.
@@ -192,7 +194,7 @@ class Dispatcher:
             window = pool.shared.window
             if not pool.consumers:
                 continue
-            if window.end < proposed_next or window.ready.count or pool.selector.is_limited:
+            if window.end < proposed_next or window.ready.count or pool.selector.is_limited or pool.requeuing:
                 return True
         return False
 
@@ -377,6 +379,8 @@ class Dispatcher:
             room = UNLIMITED_RECORDS if rooms is None else rooms.get(name, UNLIMITED_RECORDS)
             was_limited = pool.selector.is_limited
             pool.selector.large = self.large
+            if pool.requeuing:
+                self._reserve_requeuing(pool, reservations, has_rate_limit=room != UNLIMITED_RECORDS)
             available = min(pool.selector.available(proposed_next), room) if pool.consumers else 0
             if pool.selector.is_limited and pool.consumers:  # the in-flight limit holds back records
                 self.retry_ms = self.retry_ms or (self.now_ms + WINDOW_RETRY_MS)
@@ -394,6 +398,36 @@ class Dispatcher:
                 if left > 0 and pool.has_shares:
                     self._note_waiting_records(consumers)
         return reservations
+
+    def anticipate_requeue(self, subscription: str, items: Sequence[LeaseItem]) -> None:
+        """Let the next `choose` lease records again while their requeue is in flight."""
+        pool = self._pools.get(subscription)
+        if pool is not None and len(pool.consumers) == 1 and not pool.requeuing:
+            pool.requeuing += items
+
+    def _reserve_requeuing(
+        self, pool: _ConsumerPool, reservations: list[Reservation], has_rate_limit: bool
+    ) -> None:
+        """Give the only consumer the records that it is requeuing, if nothing could make others come first.
+
+        The lease follows the requeue in the log, and skips a record that was delayed or dead-lettered instead.
+        """
+        items, pool.requeuing = pool.requeuing, []
+        if has_rate_limit or len(pool.consumers) != 1 or len(items) != 1:
+            return
+        (consumer,) = pool.consumers.values()
+        takes_records = not (consumer.paused or consumer.throttled) and self._credit(pool, consumer) == 0
+        is_plain = consumer.has_untimed_leases and consumer.share is None and is_connection(consumer.consumer_id)
+        if (
+            takes_records
+            and is_plain
+            and (ranges := pool.selector.choose_requeued(consumer.consumer_id, *items[0]))
+        ):
+            ((first, last),) = ranges
+            reservation = Reservation(consumer, ranges, last - first + 1)
+            consumer.reserved += reservation.records
+            reservations.append(reservation)
+            self._in_flight[reservation] = None
 
     def _note_waiting_records(self, consumers: Iterable[Consumer]) -> None:
         for consumer in consumers:
@@ -565,12 +599,15 @@ class Dispatcher:
         """
         with_credit: list[tuple[Consumer, int]] = []
         lowest_served: int | None = None  # a consumer of this priority may have credit in other partitions
+        serves_in_order = not (pool.ranked or pool.shared.window.suspects)
         for consumer in consumers:
             if consumer.paused or consumer.throttled:
                 continue
             credit = self._credit(pool, consumer)
             if credit > 0:
                 with_credit.append((consumer, credit))
+                if serves_in_order and len(with_credit) >= available:  # nothing is left for the others
+                    break
             if pool.ranked and consumer.share is not None and not consumer.share.is_pool_empty:
                 priority = consumer.options.priority
                 lowest_served = priority if lowest_served is None else max(lowest_served, priority)

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from cluster.model.rules import STRICT_LOWEST_LEVEL
 from cluster.model.subscription_settings import READ_COMMITTED
 from node.delivery.fairness.fair_order import Admit, FairOrder, Selection
+from node.delivery.record_state import LEASED
 from node.delivery.subscription import SharedSubscription
 from node.state.commands.declaration import ENTRY_RANGES_MAX
 from node.structures.ranges import Range, extend, normalize
@@ -95,6 +96,22 @@ class LeaseSelector:
             selection = Selection(priority, limit, self._overtaking_end(next_offset, limit), ranges_max, admit)
             return self._choose_fairly(shared.fair, selection, next_offset)
         return self._choose_oldest(priority, limit, next_offset, ranges_max)
+
+    def choose_requeued(self, consumer: str, lease_id: int, first: int, last: int) -> list[Range]:
+        """Reserve a consumer's leased records, if `choose` would take them first once they are requeued."""
+        shared = self._shared
+        window = shared.window
+        is_by_age = not (
+            window.attributes or window.suspects or shared.fair is not None or shared.rules.max_leased
+        )
+        if not is_by_age or shared.rules.paused or window.ready.count or window.reserved.count:
+            return []
+        runs = window.runs(first, last)
+        if len(runs) != 1 or runs[0][:2] != (first, last):
+            return []
+        _, _, state = runs[0]
+        is_held = state.kind == LEASED and state.lease_id == lease_id and state.consumer == consumer
+        return self._reserve([(first, last)], ENTRY_RANGES_MAX) if is_held else []
 
     def next_suspect(self, limit: int, next_offset: int) -> tuple[int, int]:
         """Find the next suspected poison message, in the order of `choose`.

@@ -293,6 +293,11 @@ class Partition(Actor):
             return self._context.leader_hints.refusal(self.name, self.group)
         return self.failure
 
+    @property
+    def is_current(self) -> bool:
+        """Whether this replica can answer a read without `read_index`."""
+        return self.failure is None and self.group.is_current
+
     def read_index(self) -> Promise[int]:
         """Start a linearizable read (ReadIndex).
 

@@ -22,7 +22,7 @@ from cluster.admission.outcomes import Evict
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, Settings
-from node.delivery.lease_owners import connection_of, is_connection
+from node.delivery.lease_owners import connection_of, is_connection, is_node_owner
 from node.delivery.record_state import EXCUSED
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch.command_chunks import Waiter, combine_results, ignore_result
@@ -323,7 +323,7 @@ class PartitionLeader:
         for message in messages:
             if type(message) is Publish:
                 self._publishes.offer(message, now_ns)
-                ack_delay.on_publish(now_ns)
+                ack_delay.on_request(now_ns)
             elif type(message) is Submit:
                 self._submit(message, now_ns)
             else:
@@ -401,6 +401,8 @@ class PartitionLeader:
             case Attach():
                 self._attach(message)
             case Receive():
+                if is_node_owner(message.owner):
+                    self._ack_delay.on_request(now_ns)
                 self._receive_handler().receive(message, self._publishes.log_time_ms)
                 if self._state.topic_subscriptions:
                     self._replica.subscription_sync.poll()
@@ -457,6 +459,8 @@ class PartitionLeader:
         elif kind in (lease_commands.ack.number, lease_commands.reject.number):
             self._settle(message.command, waiter, now_ns)
         else:
+            if kind in (lease_commands.nack.number, lease_commands.return_.number) and not self._policy.soft:
+                self._dispatcher.anticipate_requeue(*message.command[1:3])
             self.proposals.add(message.command, waiter)
 
     def _has_any_lease(self, command: list[Any]) -> bool:
@@ -481,6 +485,11 @@ class PartitionLeader:
             needs_no_response = consumer.has_untimed_leases and kind == lease_commands.ack.number
             if needs_no_response and self._ack_delay.is_busy(now_ns) and not self._awaits_acks(subscription):
                 self._ack_delay.acks += 1  # `handle` may delay this ack
+        elif kind == lease_commands.ack.number and self._ack_delay.is_busy(now_ns):
+            lease = self._state.shared[subscription].window.leases.by_id.get(lease_id)
+            is_from_get = lease is not None and is_node_owner(lease.consumer)
+            if is_from_get and not self._dispatcher and not self._replica.admission.limits_backlog:
+                self._ack_delay.acks += 1
         # Records under soft leases are unknown to the log, so `split_ack` may need another command for them.
         for part, on_result in self._dispatcher.soft.split_ack(command, waiter):
             self.proposals.add(part, on_result)

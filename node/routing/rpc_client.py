@@ -10,19 +10,21 @@ is idempotent.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import FEATURES
+from cluster.model.features import FEATURES, LEVEL_11
 from cluster.placement.leader_lookup import SEARCH_MS, LeaderSearch, Wait
 from node.partition.reading.fetch import Fetched
 from node.raft_groups.leader_cache import LeaderCache
 from node.raft_groups.outages import Outages
 from node.raft_groups.transient_errors import is_transient
+from node.routing.bundles import BUNDLE_REQUESTS_MAX, Bundle
 from node.routing.redis_fence import Fence, fenced_error
 from node.routing.rpc_server import CHANNEL
 from node.rpc.base import LocalReplicas, Rpc, no_replica_error, run_rpc
@@ -36,11 +38,14 @@ from plait.wire.errors import (
 from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
 from replication.runtime.environment import NS_PER_MS, Clock, Tasks
-from replication.runtime.promise import Promise, rejected, spawn
+from replication.runtime.pacing import enter_slice
+from replication.runtime.promise import Promise, all_of, rejected, resolved, spawn
 
 T = TypeVar("T")
 RPC_TIMEOUT_MS = 5_000
 """Timeout of one RPC attempt, in addition to the request's long-poll time."""
+Bundles = defaultdict[int, Bundle]
+"""By node."""
 
 
 class RetryingPromise(Promise[T]):
@@ -109,7 +114,7 @@ class RpcClient:
         """Start no more leader searches, because the node is shutting down."""
         self.stopped = True
 
-    def call(self, group: int, request: Rpc[T]) -> Promise[T]:
+    def call(self, group: int, request: Rpc[T], bundles: Bundles | None = None) -> Promise[T]:
         """Send a request to the group's leader.
 
         The promise fails with the request's own error, with NotLeader or Unavailable if no leader is found in
@@ -122,9 +127,29 @@ class RpcClient:
         began_ns = self._clock.monotonic_ns()
         if self.fence.is_enabled and request.IS_FENCED and self.fence.stops(began_ns):
             return rejected(fenced_error())
+        if request.MAY_READ_NOW and (partition := self._replicas.partition_of(group)) and partition.is_current:
+            result = request.read_now(partition)
+            if result is not None:
+                return resolved(result)
         promise: RetryingPromise[T] = RetryingPromise(partial(self._start_search, group, request, began_ns))
-        self._call_leader(group, request, promise)
+        self._call_leader(group, request, promise, bundles)
         return promise
+
+    async def call_each(self, groups: Sequence[int], request: Rpc[T]) -> list[Promise[T]]:
+        """Like `call` for each group, and wait until all are done. Reads for one node share their messages."""
+        may_bundle = len(groups) > 1 and request.READ_ONLY and self._catalogue.features >= LEVEL_11
+        calls: list[Promise[T]] = []
+        for first in range(0, len(groups), BUNDLE_REQUESTS_MAX):
+            if first:
+                await enter_slice(self._clock)
+            bundles: Bundles = defaultdict(Bundle)
+            for group in groups[first : first + BUNDLE_REQUESTS_MAX]:
+                calls.append(self.call(group, request, bundles if may_bundle else None))
+            for node, bundle in bundles.items():
+                bundle.send(partial(self._peers.call, node, CHANNEL, timeout_ms=RPC_TIMEOUT_MS + request.wait_ms))
+        if running := [call for call in calls if not call.done]:
+            await all_of(running).wait()
+        return calls
 
     async def _call_if_supported(self, group: int, request: Rpc[T]) -> T:
         await self._require_level(request.level())
@@ -140,22 +165,29 @@ class RpcClient:
             replace(request, nearest=True).handle(self._replicas, group, promise)
         return promise
 
-    def _call_leader(self, group: int, request: Rpc[T], promise: RetryingPromise[T]) -> None:
+    def _call_leader(
+        self, group: int, request: Rpc[T], promise: RetryingPromise[T], bundles: Bundles | None = None
+    ) -> None:
         if self._leads(group):
             if request.IS_TRAFFIC:
                 # Count it as coming from this node. The counts serve to move leaders near their clients.
                 self._replicas.traffic[group, self.leaders.node_id] += 1
             run_rpc(request, self._replicas, group, promise)
         else:
-            self._send(self.leaders.node(group), group, request, promise)
+            self._send(self.leaders.node(group), group, request, promise, bundles)
 
-    def _send(self, node: int, group: int, request: Rpc[T], promise: Promise[T]) -> None:
+    def _send(
+        self, node: int, group: int, request: Rpc[T], promise: Promise[T], bundles: Bundles | None = None
+    ) -> None:
         if node in (0, self.leaders.node_id):  # no leader is known, or the cache wrongly names this node
             promise.reject(no_leader_error())
             return
-        timeout_ms = RPC_TIMEOUT_MS + request.wait_ms
         fields, payload = request.encode_request()
-        pending = self._peers.call(node, CHANNEL, [request.KIND, group, *fields], payload, timeout_ms)
+        head = [request.KIND, group, *fields]
+        if bundles is None:
+            pending = self._peers.call(node, CHANNEL, head, payload, RPC_TIMEOUT_MS + request.wait_ms)
+        else:
+            pending = bundles[node].add(head, payload)
         pending.then(partial(self._on_response, node, group, request, promise))
         promise.when_abandoned(pending.abandon)
 

@@ -21,6 +21,7 @@ from msgspec.structs import astuple
 from node.partition.mailbox import ClientGone, ClientsGone, Published
 from node.partition.publish import Publish
 from node.replicas import Replicas
+from node.routing.bundles import BUNDLE_TAG, serve_bundle
 from node.routing.messages import (
     PUBLISH_HEAD_LENGTH_MAX,
     ClientDisconnected,
@@ -89,6 +90,8 @@ class RpcServer:
                 return self._handle_rpc(group, RPC_TYPES[kind].decode_request(rpc_fields, payload))
             case [ClientDisconnected.TAG, _, _]:
                 return self._client_gone(ClientDisconnected.from_head(head))
+        if head == [BUNDLE_TAG]:
+            return serve_bundle(payload, partial(self._serve, node))
         if ending := parse(head, EndStream):
             return self._end_stream(node, ending.group, (ending.incarnation, ending.next_stream))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")

@@ -78,6 +78,7 @@ class Rpc(Struct, Generic[T]):
     ENCODING: ClassVar[Encoding]
     RESULT: ClassVar[Any]
     WAIT_MS: ClassVar[int]
+    MAY_READ_NOW: ClassVar[bool]
     IS_FENCED: ClassVar[bool] = False
     """Whether the request is for a Redis command; see node/routing/redis_fence.py."""
 
@@ -107,6 +108,10 @@ class Rpc(Struct, Generic[T]):
     def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         """Run the request on this node's replica of `group` and put the result into `promise`."""
         raise NotImplementedError
+
+    def read_now(self, partition: Partition) -> T | None:
+        """Return the result from a partition that `is_current`, or None if the request must be handled."""
+        return None
 
     def needs_confirmation(self, result: T) -> bool:
         """Return whether `result` must wait for ReadIndex.
@@ -169,6 +174,7 @@ def rpc(
         generic_base = cls.__orig_bases__[0]  # such as PartitionRead[QueueCounts]
         cls.RESULT = get_args(generic_base)[0]
         cls.IS_TRAFFIC = traffic
+        cls.MAY_READ_NOW = cls.read_now is not Rpc.read_now
         DECLARED[kind] = cls
         return declared
 
@@ -204,6 +210,12 @@ class PartitionRead(PartitionRpc[T]):
 
     def serve(self, partition: Partition, promise: Promise[T]) -> None:
         partition.read_index().map(lambda _: self.read(partition)).then(promise.complete_from)
+
+    def read_now(self, partition: Partition) -> T | None:
+        try:
+            return self.read(partition)
+        except PlaitError:
+            return None
 
     def read(self, partition: Partition) -> T:
         raise NotImplementedError

@@ -59,7 +59,7 @@ from replication.raft.quorum import has_quorum
 from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Actor, ActorScheduler, ActorTasks
 from replication.runtime.environment import NS_PER_MS, Tasks
-from replication.runtime.promise import Promise, rejected
+from replication.runtime.promise import Promise, rejected, resolved
 from replication.storage.damage import WAL_CLOSED, Damage, StorageFailed
 from replication.storage.log import GroupLog, HardState
 from replication.storage.throttle import Throttle
@@ -316,6 +316,12 @@ class Group(Actor):
         return self.core is not None and self.core.ready
 
     @property
+    def is_current(self) -> bool:
+        """Whether a read needs no ReadIndex, because this leader has no followers and has applied every commit."""
+        core = self.core
+        return core is not None and not core.progress and core.ready and core.commit == self.applied_index
+
+    @property
     def leader_node(self) -> int:
         """Node id of the last known leader, or 0 if unknown."""
         return self._transport.node(self.core.leader) if self.core is not None else 0
@@ -391,6 +397,8 @@ class Group(Actor):
         The promise resolves with the applied index once leadership is confirmed and every entry committed before
         the call has been applied.
         """
+        if self.is_current:
+            return resolved(self.applied_index)
         if self.core is None:
             return rejected(NotLeader(f"this node is not the leader of {self.name}; nothing was read; try again"))
         try:

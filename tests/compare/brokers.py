@@ -220,6 +220,8 @@ def _kafka_settings(nodes: int) -> dict[str, object]:
         "controller.listener.names": "CONTROLLER",
         "min.insync.replicas": nodes // 2 + 1,
         "offsets.topic.replication.factor": nodes,
+        "transaction.state.log.replication.factor": nodes,
+        "transaction.state.log.min.isr": nodes // 2 + 1,
         "share.coordinator.state.topic.replication.factor": nodes,
         "share.coordinator.state.topic.min.isr": nodes // 2 + 1,
         "group.share.min.record.lock.duration.ms": 1_000,

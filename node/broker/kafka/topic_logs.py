@@ -13,13 +13,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-import trio
 from msgspec import Struct
 
 from cluster.model.topic_settings import TopicSettings
 from node.broker.service import BrokerService
 from node.partition.actor import Partition
 from node.partition.reading.fetch import Fetch, Fetched, Located
+from node.partition.reading.waiter import Waiter
 from node.rpc.kafka.topic_logs import IsolatedFetchRpc, IsolatedLocateRpc, TrimRpc
 from plait.wire.errors import PlaitError, SettingInvalid
 from replication.runtime.pacing import LONG_STEP_ITEMS, enter_slice
@@ -136,63 +136,37 @@ class TopicLogs(BrokerService):
         """Return once `min_bytes` are available, a partition has an error to report, or the wait has ended."""
         available_bytes = [0] * len(local)  # the bytes that each local partition has for this fetch
         missing_bytes = options.min_bytes
-        ready = trio.Event()
 
-        def check(index: int) -> None:
-            """Count what the partition `local[index]` has now, and end the wait if that is enough."""
+        def has_enough(index: int) -> bool:
+            """Count what the partition `local[index]` has now."""
             nonlocal missing_bytes
             fetch, replica = local[index]
             state = replica.state
             is_served = replica.failure is None or _follower_serves(fetch, replica)
             if not is_served or not state.start_offset <= fetch.offset <= state.next_offset:
-                missing_bytes = 0  # report the error at once
-            else:
-                end = replica.fetches.end_offset(options.uncommitted)
-                if fetch.offset < end:
-                    size_bytes = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
-                    missing_bytes -= size_bytes - available_bytes[index]
-                    available_bytes[index] = size_bytes
-            if missing_bytes <= 0:
-                ready.set()
+                return True  # report the error at once
+            end = replica.fetches.end_offset(options.uncommitted)
+            if fetch.offset < end:
+                size_bytes = max(1, min(fetch.max_bytes, state.time_index.bytes_between(fetch.offset, end)))
+                missing_bytes -= size_bytes - available_bytes[index]
+                available_bytes[index] = size_bytes
+            return missing_bytes <= 0
 
         wait_ms = min(options.wait_ms, FETCH_MANY_WAIT_MS_MAX)
-        watchers = []
-        polls = []
-        try:
-            for step_start in range(0, len(local), LONG_STEP_ITEMS):
-                if step_start > 0:
+        with Waiter() as waiter:
+            for index, (_, replica) in enumerate(local):
+                if (index + 1) % LONG_STEP_ITEMS == 0:
                     await enter_slice(self._clock)
-                step = range(step_start, min(step_start + LONG_STEP_ITEMS, len(local)))
-                for index in step:
-                    check(index)
-                    if missing_bytes <= 0:
-                        return
-                # Watch these partitions before other tasks can run, or a record could arrive unnoticed. A replica
-                # calls its `watchers`, an ordered set, when it gets records or stops leading.
-                for index in step:
-                    _, replica = local[index]
-                    watcher = partial(check, index)
-                    replica.fetches.watchers[watcher] = None
-                    watchers.append((replica.fetches.watchers, watcher))
+                waiter.watch(replica.fetches, partial(has_enough, index))
+                if waiter.has_news:
+                    return
             for count, (fetch, group) in enumerate(remote, 1):
                 if count % LONG_STEP_ITEMS == 0:
                     await enter_slice(self._clock)
                 # A fetch of 0 bytes only waits for a record.
-                poll = self._rpc.call(
-                    group,
-                    IsolatedFetchRpc(
-                        fetch.offset, max_bytes=0, max_wait_ms=wait_ms, uncommitted=options.uncommitted
-                    ),
-                )
-                poll.then(lambda _: ready.set())
-                polls.append(poll)
-            with trio.move_on_after(wait_ms / 1_000):
-                await ready.wait()
-        finally:
-            for registered, watcher in watchers:
-                del registered[watcher]
-            for poll in polls:
-                poll.abandon()
+                request = IsolatedFetchRpc(fetch.offset, 0, max_wait_ms=wait_ms, uncommitted=options.uncommitted)
+                waiter.poll(self._rpc.call(group, request))
+            await waiter.wait(wait_ms)
 
     def _postpone_downloads(self, local: _Local, uncommitted: bool) -> _Local:
         """Return the partitions to read now. One whose download does not fit in the cache gets an empty result.

@@ -16,7 +16,6 @@ from itertools import count
 from math import inf
 from typing import Any
 
-import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -67,8 +66,9 @@ class KeyService(BrokerService):
         self._numbers = count(1)
         self._has_expiry_task = False
         self._topics: list[Topic] | None = None  # the cache of `topics_from`
-        self.changed = trio.Event()
-        """Set, and replaced, when the local catalogue changes."""
+        self.changes = 0
+        """How often the local catalogue has changed."""
+        self._awaited: dict[str, dict[Promise[None], None]] = {}  # by name, ordered sets
         self.reconcile(None)
 
     def reconcile(self, result: Result | None) -> None:
@@ -85,12 +85,34 @@ class KeyService(BrokerService):
         elif isinstance(result.command, ChangeKeys) and result.command.topic_id:  # a topic's deadline has changed
             deadline_ms = self._table.deadlines.get(result.command.names[0], inf)
             self._next_expiry_ms = min(self._next_expiry_ms, deadline_ms)
-        changed = self.changed
-        self.changed = trio.Event()
-        changed.set()
+        self.changes += 1
+        if self._awaited:
+            self._wake(None if result is None else result.command)
         if self._table.deadlines and not self._has_expiry_task:
             self._has_expiry_task = True
             self._tasks.spawn("keys/expiry", self._expire_periodically)
+
+    def _wake(self, command: object) -> None:
+        if isinstance(command, CreateTopic):
+            names = [command.name]
+        elif isinstance(command, ChangeKeys):
+            names = list(command.names)
+        else:
+            names = [] if isinstance(command, DeleteTopic | ExpireKeys) else list(self._awaited)
+        for name in names:
+            for change in self._awaited.get(name, ()):
+                change.resolve(None)
+
+    async def wait_for_change(self, name: str) -> None:
+        """Wait until the local catalogue has applied a command that may have created a topic of this name."""
+        change: Promise[None] = Promise()
+        self._awaited.setdefault(name, {})[change] = None
+        try:
+            await change.wait()
+        finally:
+            del self._awaited[name][change]
+            if not self._awaited[name]:
+                del self._awaited[name]
 
     def peek(self, name: str) -> KeyState | None:
         """Look up a topic or queue in the local catalogue, which may be behind.

@@ -37,8 +37,6 @@ __all__ = [
     "Wakeup",
 ]
 
-WAIT_MS_MAX = 10_000
-"""How long one wait lasts. A blocked read then checks its permission and its group again."""
 REPLY_BYTES_MAX = 64 << 20
 """The size after which a claim or a read of pending entries returns no more of them. They stay pending."""
 PENDING_ROWS_MAX = 100_000
@@ -208,18 +206,13 @@ class StreamGroupHandle:
     async def read(self, read: GroupRead) -> tuple[list[Delivery], Wakeup]:
         """Deliver new entries without waiting.
 
-        The `Wakeup` says when another read could find more. A blocking read that got nothing passes it to `wait`.
+        The `Wakeup` says when another read could find more. A blocking read passes it to `Streams.watch`.
         """
         read = read._replace(consumer=_checked_name(read.consumer), limit=min(read.limit, COMMAND_ENTRIES_MAX))
         request = rpc.ReadGroupRpc(self._next_request(), _checked_name(self._name), read)
         result, entries, wakeup = await self._send(request).wait()
         deliveries = await self._load(_value_or_raise(result), map(StreamEntry._make, entries))
         return [delivery for delivery in deliveries if delivery.entry is not None], Wakeup(*wakeup)
-
-    def wait(self, wakeup: Wakeup) -> Promise[None]:
-        """Wait until another read may find something. This takes no entry, and may end early."""
-        wait_ms = WAIT_MS_MAX if wakeup.after_ms is None else min(wakeup.after_ms, WAIT_MS_MAX)
-        return self._send(rpc.WaitForGroupRpc(wakeup.end_offset, wakeup.version, wait_ms))
 
     async def read_history(self, consumer: bytes, after_id: int, limit: int) -> list[Delivery]:
         limit = min(limit, COMMAND_ENTRIES_MAX)

@@ -15,6 +15,8 @@ from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import record_limit_bytes
 from node.broker.redis.overload import through_overload
 from node.broker.service import BrokerContext, BrokerService
+from node.partition.reading.waiter import Waiter as Waiter
+from node.partition.redis.stream_group_reads import Wakeup
 from node.partition.redis.stream_reader import StreamInfo as StreamInfo
 from node.partition.stream_runs import RunReply
 from node.records.redis.stream_ids import EXHAUSTED as EXHAUSTED
@@ -29,8 +31,10 @@ from node.routing.publish_forwarder import PublishForwarder
 from node.routing.redis.stream_appender import OnAdded, StreamAppenders
 from node.rpc.base import Rpc
 from node.rpc.redis.runs import RunRpc
+from node.rpc.redis.stream_groups import WaitForGroupRpc
+from node.rpc.redis.streams import Glance as Glance
+from node.rpc.redis.streams import GlanceRpc, TrimStreamRpc
 from node.rpc.redis.streams import StreamPage as StreamPage
-from node.rpc.redis.streams import TrimStreamRpc
 from node.state.commands.redis.runs import Step
 from node.state.forward_dedup import ForwardId
 from plait.wire.batch.checks import NO_KEY, too_large
@@ -38,6 +42,8 @@ from plait.wire.errors import BadRequest, BatchInvalid, Overloaded, PlaitError, 
 from replication.runtime.promise import Promise, rejected
 
 T = TypeVar("T")
+WAIT_MS_MAX = 10_000
+"""How long one wait lasts. A blocked read then checks its permissions, its groups and their leaders again."""
 
 
 class EntryMeter(Protocol):
@@ -135,6 +141,29 @@ class Streams(BrokerService):
                 return rejected(error)
 
         return self._resolver.retry_if_stale(send)  # if the name is unknown, updates the catalogue and retries
+
+    async def glance(self, groups: Sequence[int], request: GlanceRpc) -> list[Glance | None]:
+        """Learn which streams a read may skip, given their Raft groups. None means that a stream must be read."""
+        if self._catalogue.features < request.SINCE:
+            return [None] * len(groups)
+        if len(groups) == 1 and not (
+            (partition := self._replicas.partition_of(groups[0])) and partition.is_current
+        ):
+            return [None]  # reading it takes no more round trips
+        return [call.value for call in await self._rpc.call_each(groups, request)]
+
+    def watch(self, waiter: Waiter, index: int, group: int, wakeup: Wakeup, for_groups: bool) -> None:
+        """Let a stream end a wait once it has changed. A change of its consumer groups counts `for_groups`."""
+        partition = self._replicas.partition_of(group)
+        if partition is not None and partition.failure is None:
+            version = wakeup.version if for_groups else None
+            waiter.watch(
+                partition.fetches, partial(partition.stream.has_changed, wakeup.end_offset, version), index
+            )
+        else:
+            waiter.poll(
+                self._rpc.call(group, WaitForGroupRpc(wakeup.end_offset, wakeup.version, WAIT_MS_MAX)), index
+            )
 
     def append(self, name: str, append: Append, meter: EntryMeter | None = None) -> Promise[int]:
         """Add an entry, and resolve to its ID. Raises PlaitError.

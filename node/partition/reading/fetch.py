@@ -215,16 +215,20 @@ class FetchHandler:
             request.promise.reject(error)
         self._notify_watchers()
 
-    def locate(self, request: Locate) -> None:
-        """Serve an offset lookup. A search by timestamp runs in a background task."""
+    def bound(self, at: str | int, uncommitted: bool, lowest: int = 0) -> Located | None:
+        """Return the result of a `Locate`, or None if it needs a search."""
         start = self._state.start_offset
-        end = self.end_offset(request.uncommitted)
-        if request.at == "start":
-            request.promise.resolve(Located(max(start, min(request.lowest, end)), start, end))
-        elif request.at == "local":
-            request.promise.resolve(Located(max(start, self._state.tier.end), start, end))
-        elif request.at == "end":
-            request.promise.resolve(Located(end, start, end))
+        end = self.end_offset(uncommitted)
+        if at == "start":
+            return Located(max(start, min(lowest, end)), start, end)
+        if at == "local":
+            return Located(max(start, self._state.tier.end), start, end)
+        return Located(end, start, end) if at == "end" else None
+
+    def locate(self, request: Locate) -> None:
+        located = self.bound(request.at, request.uncommitted, request.lowest)
+        if located is not None:
+            request.promise.resolve(located)
         else:
             assert isinstance(request.at, int) or request.at == "max_timestamp", "parsed by the gateway"
             self._tasks.spawn(f"{self._name}/locate", self._search, request)

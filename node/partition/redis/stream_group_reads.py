@@ -148,7 +148,7 @@ class StreamGroupReads:
         pipeline = self.pipeline(name)
         replica = self._stream.replica
         is_pipelined = read.min_idle_ms is None  # a read that claims must see the result of earlier reads
-        is_confirmed = False
+        is_confirmed = replica.is_current
         leader_at_start = replica.leader
         while True:
             # One read at a time chooses its entries and, if it needs a command, proposes that.

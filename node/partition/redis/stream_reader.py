@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, NamedTuple, Protocol
-
-import trio
 
 from node.partition.mailbox import Submit
 from node.partition.reading.fetch import FetchHandler
+from node.partition.reading.waiter import Waiter
 from node.partition.redis.stream_scan import Positions, StreamScan
 from node.records.redis.entry_cache import Block, EntryCache
 from node.records.redis.stream_ids import ID_MAX, StreamEntry
@@ -45,6 +45,8 @@ class StreamReplica(Protocol):
 
     @property
     def leader(self) -> object: ...
+    @property
+    def is_current(self) -> bool: ...
     def refusal(self) -> PlaitError: ...
     def read_index(self) -> Promise[int]: ...
     def post_or_reject(self, message: Submit) -> None: ...
@@ -131,37 +133,34 @@ class StreamReader:
                 "an entry is in or after an open transaction; nothing was deleted: retry when the transaction ends"
             )
 
-    async def describe(self, with_entries: bool = True) -> StreamInfo:
-        stable_id = await self.stable_id()
+    def counters(self, stable_id: int) -> StreamInfo:
         stream = self._state.stream
+        return StreamInfo(
+            stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, stable_id, None, None
+        )
+
+    async def describe(self, with_entries: bool = True) -> StreamInfo:
+        counters = self.counters(await self.stable_id())  # now, because the stream may change during the reads
+        if not with_entries:
+            return counters
         scan = self._scan()
         end = self._state.last_stable_offset
-        # The leading fields of StreamInfo. Copy them now, because the stream may change during the reads.
-        counters = stream.length, stream.last_id, stream.max_deleted_id, stream.entries_added, stable_id
-        if not with_entries:
-            return StreamInfo(*counters, first=None, last=None)
         first = await scan.read(first=0, end=end, count=1)
         last = await scan.read(first=0, end=end, count=1, reverse=True)
-        return StreamInfo(*counters, first[0] if first else None, last[0] if last else None)
+        return counters._replace(first=first[0] if first else None, last=last[0] if last else None)
 
-    async def wait(self, offset: int, wait_ms: float) -> None:
-        """Wait until a record at or after `offset` is readable, or for `wait_ms`. Raises if leadership ends."""
-        replica = self.replica
-        ready = trio.Event()
+    def has_changed(self, end_offset: int, version: int | None = None) -> bool:
+        """Return whether the readable end or the groups' `version` has moved, or the leadership has ended."""
+        state = self._state
+        if self.replica.failure is not None or state.last_stable_offset != end_offset:
+            return True
+        return version is not None and state.stream_groups.version != version
 
-        def check() -> None:
-            if replica.failure is not None or self._state.last_stable_offset > offset:
-                ready.set()
-
-        check()
-        replica.fetches.watchers[check] = None  # the dict is used as an ordered set
-        try:
-            with trio.move_on_after(wait_ms / 1_000):
-                await ready.wait()
-        finally:
-            del replica.fetches.watchers[check]
-        if replica.failure is not None:
-            raise replica.refusal()
+    async def wait(self, end_offset: int, version: int | None, wait_ms: float) -> None:
+        """Wait until `has_changed`, or for `wait_ms`."""
+        with Waiter() as waiter:
+            waiter.watch(self.replica.fetches, partial(self.has_changed, end_offset, version))
+            await waiter.wait(wait_ms)
 
     def propose(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

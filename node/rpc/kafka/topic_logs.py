@@ -62,6 +62,9 @@ class IsolatedLocateRpc(MailboxRpc[Located]):
     def message(self, promise: Promise[Located]) -> object:
         return Locate(self.at, promise, self.uncommitted)
 
+    def read_now(self, partition: Partition) -> Located | None:
+        return partition.fetches.bound(self.at, self.uncommitted)
+
     @classmethod
     def encode_response(cls, result: Located) -> Response:
         return [result.offset, result.start, result.end, *(result.match or ())], ()

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-import trio
 from msgspec.structs import astuple
 
 from node.partition.actor import Partition
@@ -85,7 +84,7 @@ class ReadGroupRpc(StreamChangeRpc[Any]):
 
 @rpc(227, CBOR, read_only=True)
 class WaitForGroupRpc(StreamRpc[None]):
-    """Block an XREADGROUP until the stream or its groups change, or the leadership ends.
+    """Block a read until the stream or its groups change, or the leadership ends.
 
     `end_offset` and `version` are the stream's end and the version of its groups, as the empty read saw them.
     """
@@ -95,18 +94,7 @@ class WaitForGroupRpc(StreamRpc[None]):
     max_wait_ms: int
 
     async def run(self, partition: Partition) -> None:
-        state = partition.state
-        changed = trio.Event()
-        current = state.last_stable_offset, state.stream_groups.version
-        # `partition.failure` is None exactly while the local replica leads and serves.
-        if current != (self.end_offset, self.version) or partition.failure is not None:
-            return
-        partition.fetches.watchers[changed.set] = None  # an ordered set of callbacks
-        try:
-            with trio.move_on_after(self.max_wait_ms / 1_000):
-                await changed.wait()
-        finally:
-            del partition.fetches.watchers[changed.set]
+        await partition.stream.wait(self.end_offset, self.version, self.max_wait_ms)
 
 
 @rpc(228, CBOR, read_only=True)

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 import cbor2
 import trio
 
+from cluster.model.features import LEVEL_11
 from node.partition.actor import Partition
 from node.partition.mailbox import Published
 from node.partition.publish import PUBLISH_WAIT_MS, Publish
@@ -24,6 +25,7 @@ from node.partition.redis.stream_scan import is_full_page
 from node.partition.redis.stream_trims import trim_with_references
 from node.records.redis.stream_ids import ID_MAX, Append, StreamEntry, Trim
 from node.rpc.base import (
+    PartitionRead,
     PartitionRpc,
     post_to,
     rpc,
@@ -204,7 +206,9 @@ class ReadStreamRpc(StreamRpc[StreamPage]):
         if not entries and self.max_wait_ms:
             with trio.move_on_after(self.max_wait_ms / 1_000):
                 while not entries:
-                    await partition.stream.wait(end, self.max_wait_ms)
+                    await partition.stream.wait(end, None, self.max_wait_ms)
+                    if partition.failure is not None:
+                        raise partition.refusal()
                     end = partition.state.last_stable_offset
                     entries = await read()
         more = len(entries) < self.count and is_full_page(entries)
@@ -220,6 +224,12 @@ class ReadStreamRpc(StreamRpc[StreamPage]):
 class DescribeStreamRpc(StreamRpc[StreamInfo]):
     with_entries: bool
 
+    def read_now(self, partition: Partition) -> StreamInfo | None:
+        state = partition.state
+        if self.with_entries or state.last_stable_offset < state.next_offset:
+            return None
+        return partition.stream.counters(state.stream.last_id)
+
     async def run(self, partition: Partition) -> StreamInfo:
         return await partition.stream.describe(self.with_entries)
 
@@ -229,6 +239,43 @@ class DescribeStreamRpc(StreamRpc[StreamInfo]):
         first = StreamEntry(*first_row) if first_row else None
         last = StreamEntry(*last_row) if last_row else None
         return StreamInfo(length, last_id, max_deleted_id, added, stable_id, first, last)
+
+
+class Glance(NamedTuple):
+    """What tells whether a read of a stream would find entries, and what it would wait for."""
+
+    last_id: int
+    read_id: int | None
+    """The last ID that the group has delivered. None if the group lacks the consumer, or does not exist."""
+    end_offset: int
+    version: int
+
+
+@rpc(481, CBOR, since=LEVEL_11, read_only=True, traffic=True)
+class GlanceRpc(PartitionRead[Any]):
+    """Return a `Glance`, or None while an open transaction hides entries. It counts as the consumer's poll."""
+
+    IS_FENCED = True
+
+    group: bytes | None
+    consumer: bytes
+
+    def read(self, partition: Partition) -> Glance | None:
+        state = partition.state
+        end_offset = state.last_stable_offset
+        if end_offset < state.next_offset:
+            return None
+        group = None if self.group is None else state.stream_groups.groups.get(self.group)
+        read_id = None
+        if group is not None and self.consumer in group.consumers:
+            group.consumers[self.consumer].polled_ms = partition.group_reads.now_ms()
+            read_id = group.last_id
+        return Glance(state.stream.last_id, read_id, end_offset, state.stream_groups.version)
+
+    @classmethod
+    def decode_response(cls, fields: list[Any], payload: memoryview) -> Glance | None:
+        row = cbor2.loads(bytes(payload))
+        return None if row is None else Glance(*row)
 
 
 @rpc(218, CBOR)

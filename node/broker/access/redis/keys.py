@@ -32,8 +32,8 @@ class SessionKeys(GuardedService):
         self._guard.require_login()
         await self._broker.keys.refresh()
 
-    async def wait_for_change(self) -> None:
-        await self._broker.keys.changed.wait()
+    async def wait_for_change(self, name: str) -> None:
+        await self._broker.keys.wait_for_change(self._guard.names.qualify(name))
 
     def peek(self, name: str) -> KeyState | None:
         """Look up a topic or queue on which the user has any right."""

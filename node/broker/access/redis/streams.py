@@ -8,16 +8,19 @@ from typing import Any
 
 from node.broker.access.guard import Guard
 from node.broker.access.meter import Meter, MeteredService
+from node.broker.access.topology import TopicView
 from node.broker.facade import Broker
 from node.broker.redis.stream_calls import StreamCalls
-from node.broker.redis.stream_groups import GroupsInfo, StreamGroupHandle
+from node.broker.redis.stream_groups import GroupsInfo, StreamGroupHandle, Wakeup
 from node.broker.redis.streams import (
     Append,
+    Glance,
     StreamEntry,
     StreamInfo,
     StreamPage,
     StreamWriter,
     Trim,
+    Waiter,
     may_exhaust_ids,
 )
 from node.records.redis.entry_cache import content_bytes
@@ -29,6 +32,7 @@ from node.rpc.redis.streams import (
     DeleteReferencedRpc,
     DescribeIdempotenceRpc,
     DescribeStreamRpc,
+    GlanceRpc,
     ReadStreamRpc,
     SetStreamIdRpc,
     TrimStreamRpc,
@@ -84,6 +88,24 @@ class SessionStreams(_StreamService):
 
             page.then(count_page)
         return page.map(authorize) if wait_ms else page
+
+    async def glance(
+        self, streams: Sequence[TopicView], group: bytes | None = None, consumer: bytes = b""
+    ) -> list[Glance | None]:
+        """See `Streams.glance`. It needs the rights of the read that it may replace."""
+        guard = self._guard
+        group_name = None if group is None else group.decode(errors="replace")
+        for stream in streams:
+            if group_name is None:
+                guard.key("read", stream.name)
+            else:
+                guard.consumed_group_key(group_name, guard.changed_stream_key("read", stream.name))
+        groups = [stream.groups[0] for stream in streams]
+        return await self._broker.streams.glance(groups, GlanceRpc(group, consumer))
+
+    def watch(self, waiter: Waiter, index: int, stream: TopicView, wakeup: Wakeup, for_groups: bool) -> None:
+        """See `Streams.watch`. The read that has found nothing has checked the rights, and so will the next."""
+        self._broker.streams.watch(waiter, index, stream.groups[0], wakeup, for_groups)
 
     def describe(self, name: str, with_entries: bool = True) -> Promise[StreamInfo]:
         key = self._guard.key("read", name) if with_entries else self._guard.visible_key(name)

@@ -454,6 +454,10 @@ def list_pending(
     group = state.stream_groups.groups.get(name)
     if group is None:
         return [Status.NO_GROUP, None]
+    if min_idle_ms and None not in group.pending.counts:  # an entry without a consumer is always idle
+        oldest_id = next(group.pending.longest_idle(), None)
+        if oldest_id is None or not is_idle(group.pending[oldest_id], now_ms, min_idle_ms):
+            return [Status.OK, [now_ms, [], None]]
     ids = group.pending.ids(first_id, last_id, consumer)
     rows: list[list[Any]] = []
     for _ in range(COMMAND_ENTRIES_MAX):
