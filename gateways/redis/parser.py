@@ -13,7 +13,7 @@ ARGUMENT_OVERHEAD_BYTES: Final = 48
 SPLIT_BYTES_MAX: Final = 512 * 1024
 """Largest input that the fast path splits into lines."""
 
-_COUNTS: Final = {b"*%d" % count: count for count in range(1, 257)}
+_COUNTS: Final = {b"*%d" % count: count for count in range(1, 1_025)}
 _SIZES_CACHED: Final = 1_024
 _SIZE_LINES: Final = [b"$%d" % size for size in range(_SIZES_CACHED)]
 _LENGTH = re.compile(rb"(0|-?[1-9][0-9]{0,17})\r")

@@ -81,11 +81,12 @@ def _check_no_read_is_deleted(requests: deque[Request]) -> None:
 
 async def _run(session: Session, requests: deque[Request]) -> Reply:
     replies = _Replies(session, len(requests))
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(replies.show_progress)
-        reply = await _run_parts(session, requests, replies)
-        nursery.cancel_scope.cancel()
-    return reply
+    done: Promise[None] = Promise()
+    session.node.tasks.spawn("redis progress", replies.show_progress, done)
+    try:
+        return await _run_parts(session, requests, replies)
+    finally:
+        done.resolve(None)
 
 
 async def _run_parts(session: Session, requests: deque[Request], replies: _Replies) -> Reply:
@@ -181,9 +182,12 @@ class _Replies:
         if len(self.unsent) >= (HELD_BYTES_MAX if self._session.queued_unsent else SEND_BYTES):
             self._send()
 
-    async def show_progress(self) -> None:
+    async def show_progress(self, done: Promise[None]) -> None:
         while True:
-            await self._session.env.clock.sleep_ms(SEND_MS)
+            with trio.move_on_after(SEND_MS / 1_000):
+                await all_of([done]).wait()
+            if done.done:
+                return
             if self._session.queued_unsent:
                 self._session.send_queued(1)
             elif self.unsent:

@@ -10,7 +10,7 @@ from node.partition.mailbox import Submit
 from node.partition.reading.fetch import FetchHandler
 from node.partition.reading.waiter import Waiter
 from node.partition.redis.stream_scan import Positions, StreamScan
-from node.records.redis.entry_cache import Block, EntryCache
+from node.records.redis.entry_cache import Block, EntryCache, content_bytes
 from node.records.redis.stream_ids import ID_MAX, StreamEntry
 from node.records.tiered_log import RecordLog
 from node.state.machine import PartitionState
@@ -20,6 +20,8 @@ from plait.wire.errors import Overloaded, PlaitError
 from replication.runtime.actor import ActorScheduler
 from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
+
+STEP_ENTRIES = 16
 
 
 class StreamInfo(NamedTuple):
@@ -89,15 +91,27 @@ class StreamReader:
             end = min(end, await scan.seek(last_id + 1))
         return await scan.read(first, end, count, reverse)
 
-    async def read_offsets(self, offsets: Iterable[int]) -> dict[int, StreamEntry]:
+    async def read_offsets(self, offsets: Iterable[int], scan: StreamScan | None = None) -> dict[int, StreamEntry]:
         """Read the entries that exist at these offsets."""
-        scan = self._scan()
+        scan = scan or self._scan()
         entries: dict[int, StreamEntry] = {}
         for first, last in normalize((offset, offset) for offset in offsets):
             while first <= last and (page := await scan.read(first, last + 1, count=last + 1 - first)):
                 entries.update((entry.offset, entry) for entry in page)
                 first = page[-1].offset + 1
         return entries
+
+    async def read_leading(self, offsets: Sequence[int], max_bytes: int) -> tuple[int, list[StreamEntry]]:
+        """Read until the entries have `max_bytes`. Return them after the index in `offsets` to continue at."""
+        scan = self._scan()  # it keeps the last decoded batch
+        entries: list[StreamEntry] = []
+        next_index = 0
+        while next_index < len(offsets) and max_bytes > 0:
+            by_offset = await self.read_offsets(offsets[next_index : next_index + STEP_ENTRIES], scan)
+            entries += by_offset.values()
+            max_bytes -= content_bytes(by_offset.values())
+            next_index += STEP_ENTRIES
+        return next_index, entries
 
     async def read_stored(self, log: RecordLog, first: int, end: int, reverse: bool) -> list[StreamEntry]:
         """Read a page of offsets that were entries, even if they are removed. `log` must still have them."""

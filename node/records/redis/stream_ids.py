@@ -13,6 +13,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import accumulate
+from operator import itemgetter
 from typing import NamedTuple
 
 import cbor2
@@ -168,4 +169,4 @@ class BatchIds:
 def _runs_of(stamp: bytes) -> tuple[list[int], list[int]]:
     """Return the first ID of each run, and the position in the batch of each run and of the end."""
     runs, *_ = cbor2.loads(stamp)
-    return [first_id for first_id, _ in runs], [0, *accumulate(count for _, count in runs)]
+    return list(map(itemgetter(0), runs)), [0, *accumulate(map(itemgetter(1), runs))]

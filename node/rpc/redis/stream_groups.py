@@ -17,8 +17,6 @@ from node.partition.actor import Partition
 from node.partition.delivery_report import report_redis_groups
 from node.partition.redis.stream_group_reads import GroupRead
 from node.records.archive_downloads import ARCHIVE
-from node.records.redis.entry_cache import content_bytes
-from node.records.redis.stream_ids import StreamEntry
 from node.rpc.base import (
     rpc,
 )
@@ -30,7 +28,6 @@ from plait.wire.errors import Unavailable
 
 LOAD_BYTES = 4 << 20
 """The size after which a response takes no more entries."""
-LOAD_STEP_ENTRIES = 16
 
 
 @rpc(225, CBOR, traffic=True)
@@ -104,17 +101,7 @@ class LoadEntriesRpc(StreamRpc[Any]):
     offsets: list[int]
 
     async def run(self, partition: Partition) -> Any:
-        entries: list[StreamEntry] = []
-        next_index = 0
-        size_bytes = 0
-        while next_index < len(self.offsets) and size_bytes < LOAD_BYTES:
-            by_offset = await partition.stream.read_offsets(
-                self.offsets[next_index : next_index + LOAD_STEP_ENTRIES]
-            )
-            entries += by_offset.values()
-            size_bytes += content_bytes(by_offset.values())
-            next_index += LOAD_STEP_ENTRIES
-        return next_index, entries
+        return await partition.stream.read_leading(self.offsets, LOAD_BYTES)
 
 
 @rpc(229, CBOR, read_only=True)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import fields
 from itertools import chain
 from typing import Any, Generic, TypeVar
 
@@ -166,7 +165,7 @@ def ranges(names: str, max_items: int) -> Check:
 
 
 class Layout(Generic[T]):
-    """The schema that converts a message's field list to a dataclass."""
+    """The schema that converts a message's field list to a struct."""
 
     def __init__(self, word: str, kind: type[T], checks: tuple[tuple[str, Check], ...], optional: int = 0) -> None:
         self.word = word
@@ -179,7 +178,7 @@ class Layout(Generic[T]):
         """Number of trailing fields that may be omitted, because later versions added them with defaults."""
 
     def read(self, values: Sequence[Any]) -> T:
-        """Validate the values and build the dataclass. Raises BadRequest naming the invalid field."""
+        """Validate the values and build the struct. Raises BadRequest naming the invalid field."""
         if not len(self.checks) - self.optional <= len(values) <= len(self.checks):
             names = ", ".join(name for name, _ in self.checks)
             raise BadRequest(
@@ -196,8 +195,8 @@ class Layout(Generic[T]):
 
 
 def layout(word: str, kind: type[T], *checks: Check, optional: int = 0) -> Layout[T]:
-    """Build a Layout by pairing a dataclass's fields with validators, in order."""
-    names = [field.name for field in fields(kind)]  # type: ignore[arg-type]  # kind is a dataclass
+    """Build a Layout by pairing a struct's fields with validators, in order."""
+    names = kind.__struct_fields__  # type: ignore[attr-defined]
     return Layout(word, kind, tuple(zip(names, checks, strict=True)), optional)
 
 

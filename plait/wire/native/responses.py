@@ -10,10 +10,10 @@ A frame's "head" is the list [kind, correlation id, *fields]. A "run" is a range
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 import cbor2
+from msgspec import Struct
 
 from plait.wire import Buffer
 from plait.wire.batch.records import RecordRun
@@ -67,8 +67,7 @@ In WELCOME's limits, it is that address's key. In a heartbeat, it is the field b
 """
 
 
-@dataclass(slots=True)
-class Welcome:
+class Welcome(Struct):
     """The broker's half of the handshake."""
 
     correlation: int
@@ -86,8 +85,7 @@ class Welcome:
         return isinstance(features, list) and feature in features
 
 
-@dataclass(slots=True)
-class Ok:
+class Ok(Struct):
     """A success response. `read_result` converts its fields to a typed result."""
 
     correlation: int
@@ -95,8 +93,7 @@ class Ok:
     payload: memoryview
 
 
-@dataclass(slots=True)
-class Failed:
+class Failed(Struct):
     """An error response. With correlation id 0, the error closes the connection."""
 
     correlation: int
@@ -108,8 +105,7 @@ class Failed:
         return from_wire(self.code, self.message, self.details)
 
 
-@dataclass(slots=True)
-class Delivered:
+class Delivered(Struct):
     """Consecutive records delivered under one lease."""
 
     lease_id: int
@@ -118,8 +114,7 @@ class Delivered:
     run: RecordRun
 
 
-@dataclass(slots=True)
-class Deliver:
+class Deliver(Struct):
     """Records for the consumer with this tag."""
 
     tag: int
@@ -127,8 +122,7 @@ class Deliver:
     runs: list[Delivered]
 
 
-@dataclass(slots=True)
-class ConsumerGone:
+class ConsumerGone(Struct):
     """Notice that the broker has ended a consumer, with the reason."""
 
     tag: int
@@ -299,35 +293,30 @@ def _read_deliver(head: Sequence[Any], payload: memoryview) -> Deliver:
 # Typed results of OK responses
 
 
-@dataclass(slots=True)
-class Empty:
+class Empty(Struct):
     """Response to PING, DELETE, COMMIT, CONSUME, CANCEL, LEAVE and MEMBER_COMMIT."""
 
 
-@dataclass(slots=True)
-class Described:
+class Described(Struct):
     """Response to CREATE, DESCRIBE, STATUS and DESCRIBE_GROUP."""
 
     description: dict[str, Any]
 
 
-@dataclass(slots=True)
-class Listed:
+class Listed(Struct):
     """Response to LIST, SUBSCRIPTIONS and GROUPS."""
 
     items: list[dict[str, Any]]
 
 
-@dataclass(slots=True)
-class ProducerCreated:
+class ProducerCreated(Struct):
     """A newly allocated producer id and epoch, for idempotent or transactional publishing."""
 
     producer_id: int
     epoch: int
 
 
-@dataclass(slots=True)
-class Published:
+class Published(Struct):
     """Response to PUBLISH."""
 
     partition: int
@@ -343,8 +332,7 @@ class Published:
     """The leader's client address."""
 
 
-@dataclass(slots=True)
-class Fetched:
+class Fetched(Struct):
     """Response to FETCH. The payload holds the batches, and the first may start before the requested offset."""
 
     start_offset: int
@@ -354,8 +342,7 @@ class Fetched:
     """The topic's partition count if the request named the topic as `name@cluster_id:topic_id`, otherwise 0."""
 
 
-@dataclass(slots=True)
-class Located:
+class Located(Struct):
     """Response to LOCATE: the offset found, and the partition's start and end offsets."""
 
     offset: int
@@ -363,15 +350,13 @@ class Located:
     end: int
 
 
-@dataclass(slots=True)
-class Positions:
+class Positions(Struct):
     """Response to COMMITTED, with (partition, offset) pairs."""
 
     positions: list[tuple[int, int]]
 
 
-@dataclass(slots=True)
-class Positioned:
+class Positioned(Struct):
     """Response to POSITION: a subscription's committed offsets and the id of its latest offset reset."""
 
     sought: int
@@ -380,15 +365,13 @@ class Positioned:
     """The committed (partition, offset) pairs."""
 
 
-@dataclass(slots=True)
-class Counted:
+class Counted(Struct):
     """Response to LAG."""
 
     count: int
 
 
-@dataclass(slots=True)
-class Settled:
+class Settled(Struct):
     """Response to SETTLE, the request that acks, nacks or rejects messages or extends their leases."""
 
     count: int
@@ -398,8 +381,7 @@ class Settled:
     """For "renew", the ranges that a client has cancelled."""
 
 
-@dataclass(slots=True)
-class Attached:
+class Attached(Struct):
     """Response to a CONSUME with the option `keep`."""
 
     topic_id: int
@@ -407,8 +389,7 @@ class Attached:
     """Whether the cluster already has the feature level for KEEP_LEASES."""
 
 
-@dataclass(slots=True)
-class Assigned:
+class Assigned(Struct):
     """A consumer group member's partition assignment, in response to JOIN and HEARTBEAT."""
 
     generation: int

@@ -6,8 +6,9 @@ default is therefore never checked, which is why an unsigned field can default t
 """
 
 from collections.abc import Sequence
-from dataclasses import field
 from typing import Annotated, Any
+
+from msgspec import field
 
 from plait.wire.headers.dead_letters import ERROR_BYTES_MAX
 from plait.wire.native.declaration import Request, request

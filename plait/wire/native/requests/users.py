@@ -1,7 +1,6 @@
 """Requests for logging in and managing users."""
 
 from collections.abc import Sequence
-from dataclasses import field
 from typing import Annotated, Any
 
 from plait.wire.native.declaration import Request, request
@@ -15,28 +14,28 @@ OPTION_TOKEN = "token"
 KEEP_OLD_MS_MAX = 366 * 86_400_000
 
 
-@request(90, "AUTHENTICATE")
+@request(90, "AUTHENTICATE", secret="client_final")
 class Authenticate(Request):
     """Answer the challenge that the broker sent in response to HELLO."""
 
-    client_final: Annotated[str, text(2_000)] = field(repr=False)
+    client_final: Annotated[str, text(2_000)]
 
 
-@request(91, "CREATE_USER")
+@request(91, "CREATE_USER", secret="password_hash")
 class CreateUser(Request):
     """Create a user. A retry with the same hash succeeds."""
 
     name: str
-    password_hash: str = field(repr=False)
+    password_hash: str
     administrator: bool
 
 
-@request(111, "PUT_USER")
+@request(111, "PUT_USER", secret="password_hash")
 class PutUser(Request):
     """Create or update a user. The hash may be from RabbitMQ, or empty for no password."""
 
     name: str
-    password_hash: str = field(repr=False)
+    password_hash: str
     keep_password: bool
     tags: Annotated[Sequence[str], texts(100)]
 
@@ -46,10 +45,10 @@ class ListUsers(Request):
     """List the users, without their password hashes."""
 
 
-@request(93, "SET_PASSWORD")
+@request(93, "SET_PASSWORD", secret="password_hash")
 class SetPassword(Request):
     name: str
-    password_hash: str = field(repr=False)
+    password_hash: str
 
 
 @request(89, "SET_ADMINISTRATOR")
@@ -63,13 +62,13 @@ class DeleteUser(Request):
     name: str
 
 
-@request(108, "CREATE_ACCESS_KEY")
+@request(108, "CREATE_ACCESS_KEY", secret="secret")
 class CreateAccessKey(Request):
     """Store an access key that the client generated. A retry with the same secret succeeds."""
 
     user: str
     key_id: str
-    secret: str = field(repr=False)
+    secret: str
 
 
 @request(109, "LIST_ACCESS_KEYS", read_only=True)
@@ -90,10 +89,10 @@ class PasswordSalt(Request):
     name: str
 
 
-@request(224, "ROTATE_PASSWORD")
+@request(224, "ROTATE_PASSWORD", secret="password_hash")
 class RotatePassword(Request):
     name: str
-    password_hash: str = field(repr=False)
+    password_hash: str
     keep_old_ms: Annotated[int, integer(0, KEEP_OLD_MS_MAX)]
 
 
@@ -102,11 +101,11 @@ class DisconnectUser(Request):
     name: str
 
 
-@request(226, "RENEW_TOKEN")
+@request(226, "RENEW_TOKEN", secret="token")
 class RenewToken(Request):
     """Replace the connection's token, and get the new `token_lifetime_ms`. If refused, the old one stays valid."""
 
-    token: Annotated[str, text(TOKEN_CHARACTERS_MAX)] = field(repr=False)
+    token: Annotated[str, text(TOKEN_CHARACTERS_MAX)]
 
 
 @request(227, "PUT_ISSUER", has_payload=True)
