@@ -459,7 +459,9 @@ class PartitionLeader:
         elif kind in (lease_commands.ack.number, lease_commands.reject.number):
             self._settle(message.command, waiter, now_ns)
         else:
-            if kind in (lease_commands.nack.number, lease_commands.return_.number) and not self._policy.soft:
+            is_requeue = kind in (lease_commands.nack.number, lease_commands.return_.number)
+            # A soft lease does not follow the requeue in the log, and a length limit may evict the records first.
+            if is_requeue and not self._policy.soft and self._publishes.length.limit is None:
                 self._dispatcher.anticipate_requeue(*message.command[1:3])
             self.proposals.add(message.command, waiter)
 

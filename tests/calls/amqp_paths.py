@@ -93,3 +93,17 @@ def amqp_fanout_per_queue(cluster):
             channel.queue_bind(f"amqp-fanout-{n}", "amqp-fanout")
         publish = repeat(3, partial(channel.basic_publish, "amqp-fanout", "", BODY * 10))
         yield lambda: publish() * queues
+
+
+@request_path(calls_max=255)
+def amqp_passive_declare(cluster):
+    with open_channel(cluster) as channel:
+        channel.queue_declare("amqp-passive", durable=True)
+        yield repeat(20, partial(channel.queue_declare, "amqp-passive", passive=True))
+
+
+@request_path(calls_max=325)
+def amqp_empty_get(cluster):
+    with open_channel(cluster) as channel:
+        channel.queue_declare("amqp-get", durable=True)
+        yield repeat(20, partial(channel.basic_get, "amqp-get"))

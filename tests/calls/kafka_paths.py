@@ -3,6 +3,7 @@
 import time
 from itertools import count
 
+from gateways.kafka.schemas.list_offsets import LIST_OFFSETS
 from gateways.kafka.schemas.produce import INIT_PRODUCER_ID
 from node.records.validation import INLINE_PARSE_RECORDS
 from plait.client.publishing.sequencer import with_producer_fields
@@ -29,3 +30,19 @@ def kafka_produce_batch(cluster):
             assert produce(raw, "kafka-produce", bytes(stamped)).error_code == 0
 
         yield repeat(2, request)
+
+
+@request_path(calls_max=76)
+def kafka_list_offsets_per_partition(cluster):
+    partitions = [{"partition_index": number, "timestamp": -1} for number in range(50)]
+    with connect(cluster) as client, RawClient(f"127.0.0.1:{cluster.ports['kafka']}") as raw:
+        client.topic("kafka-offsets", partitions=len(partitions))
+
+        def round_():
+            (topic,) = raw.call(
+                LIST_OFFSETS, 7, topics=[{"name": "kafka-offsets", "partitions": partitions}]
+            ).topics
+            assert [partition.offset for partition in topic.partitions] == [0] * len(partitions)
+            return len(partitions)
+
+        yield round_

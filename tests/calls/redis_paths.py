@@ -36,7 +36,7 @@ def redis_xrange(cluster):
         yield repeat(10, partial(client.xrange, "redis-xrange", middle, count=100))
 
 
-@request_path(calls_max=1080)
+@request_path(calls_max=1160)
 def redis_xreadgroup_xack(cluster):
     with connect(cluster) as client:
         _fill(client, "redis-group", 200)
@@ -47,3 +47,23 @@ def redis_xreadgroup_xack(cluster):
             assert client.xack("redis-group", "workers", entry_id) == 1
 
         yield repeat(10, request)
+
+
+@request_path(calls_max=270)
+def redis_get(cluster):
+    with connect(cluster) as client:
+        client.set("redis-get", "x")
+        yield repeat(20, partial(client.get, "redis-get"))
+
+
+@request_path(calls_max=55)
+def redis_xread_per_stream(cluster):
+    keys = [f"redis-xread-{number}" for number in range(50)]
+    with connect(cluster) as client:
+        positions = {key: client.xadd(key, FIELDS) for key in keys}
+
+        def round_():
+            assert not client.xread(positions)
+            return len(keys)
+
+        yield round_

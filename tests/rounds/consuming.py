@@ -28,6 +28,34 @@ async def amqp_deliver_and_ack(zones, case):
     return request
 
 
+@operation("AMQP nack and redelivery, prefetch 1", leader=(1, 1), other=(2, 1))
+async def amqp_nack_and_redeliver(zones, case):
+    amqp = await zones.amqp(await prepared.amqp_queue(zones, case))
+    assert await amqp.confirmed(await amqp.publish(case.name))
+    await amqp.call(Basic.Qos(prefetch_count=1))
+    await amqp.call(Basic.Consume(queue=case.name))
+
+    async def request():
+        delivery = await amqp.delivery()
+        await amqp.send(Basic.Nack(delivery.tag, requeue=True))
+
+    return request
+
+
+@operation("AMQP `basic.get` and ack", leader=(1, 1), other=(2, 1))
+async def amqp_get_and_ack(zones, case):
+    amqp = await zones.amqp(await prepared.amqp_queue(zones, case))
+    for _ in range(REQUESTS + 1):
+        last = await amqp.publish(case.name)
+    assert await amqp.confirmed(last)
+
+    async def request():
+        await amqp.send(Basic.Get(queue=case.name))
+        await amqp.send(Basic.Ack((await amqp.delivery()).tag))
+
+    return request
+
+
 @operation("SQS `ReceiveMessage`", leader=(1, 1), other=(2, 1))
 async def sqs_receive(zones, case):
     call = await _sqs_backlog(zones, case)
@@ -59,6 +87,19 @@ async def redis_xreadgroup(zones, case):
 
     async def request():
         assert await redis.call("XREADGROUP", "GROUP", "workers", "a", "COUNT", 1, "STREAMS", case.name, ">")
+
+    return request
+
+
+@operation("Redis `XREAD` of 12 streams, which finds nothing", leader=(2, 0))
+async def redis_xread_many(zones, case):
+    redis = await zones.redis(await prepared.redis_stream(zones, case))
+    keys = [f"{case.name}-{number}" for number in range(12)]
+    ids = [await redis.call("XADD", key, "*", "n", 1) for key in keys]
+    await zones.settle()
+
+    async def request():
+        assert await redis.call("XREAD", "STREAMS", *keys, *ids) is None
 
     return request
 

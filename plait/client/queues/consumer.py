@@ -23,7 +23,6 @@ import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from itertools import islice, repeat
 from types import TracebackType
@@ -32,6 +31,7 @@ from typing import Any
 import anyio
 from anyio.lowlevel import checkpoint
 from msgspec import Raw, msgpack
+from msgspec.structs import replace
 
 from plait.client.messages.lease_watches import LeaseWatches
 from plait.client.messages.leases import Lease, LeaseTracker, Settlement, lease_lost

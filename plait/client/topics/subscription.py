@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import Sequence
-from dataclasses import replace
 from functools import partial
 from types import TracebackType
 from typing import TypeVar
 
 import anyio
+from msgspec.structs import replace
 
 from plait.client.messages.types import Received
 from plait.client.network.connection import Connection, Reply

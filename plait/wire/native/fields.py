@@ -196,7 +196,7 @@ class Layout(Generic[T]):
 
 def layout(word: str, kind: type[T], *checks: Check, optional: int = 0) -> Layout[T]:
     """Build a Layout by pairing a struct's fields with validators, in order."""
-    names = kind.__struct_fields__  # type: ignore[attr-defined]
+    names = kind.__struct_fields__  # type: ignore[attr-defined]  # kind is a struct
     return Layout(word, kind, tuple(zip(names, checks, strict=True)), optional)
 
 

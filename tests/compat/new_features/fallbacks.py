@@ -63,6 +63,17 @@ def transact_in_redis(via: Routes, name: str) -> None:
         assert (len(entries), acked) == (2, 1)
 
 
+def read_several_streams(via: Routes, name: str) -> None:
+    keys = [f"{name}-{number}" for number in range(4)]
+    with via.redis() as client:
+        for key in keys:
+            client.xgroup_create(key, "g", mkstream=True)
+        client.xadd(keys[2], {"n": 1})
+        assert len(client.xread(dict.fromkeys(keys, 0))) == 1
+        assert len(client.xreadgroup("g", "c", dict.fromkeys(keys, ">"))) == 1
+        assert not client.xreadgroup("g", "c", dict.fromkeys(keys, ">"), block=10)
+
+
 def describe_lag(via: Routes, name: str) -> None:
     with via.sdk() as client:
         topic = client.topic(name)

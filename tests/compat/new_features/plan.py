@@ -76,6 +76,7 @@ FALLBACKS: dict[Fallback, list[str]] = {
         "rpc SettleJobsRpc",
     ],
     jobs.enqueue_in_django: ["entry HAS_ATTRIBUTES attributes job"],
+    fallbacks.read_several_streams: ["rpc GlanceRpc"],
     fallbacks.describe_lag: ["rpc CountUnreadRpc"],
     fallbacks.limit_the_rate: ["rpc BorrowPermitsRpc"],
     fallbacks.postpone: ["partition release delay_ms"],

@@ -110,7 +110,7 @@ class AmqpClient(StreamClient):
                 pass
             case Basic.Ack() | Basic.Nack():
                 self._on_confirm(method)
-            case Basic.Deliver():
+            case Basic.Deliver() | Basic.GetOk():
                 self._deliveries.append(Delivery(method.delivery_tag, await self._read_body()))
             case _:
                 self._replies.append(method)
