@@ -23,6 +23,7 @@ from node.broker import TopicView
 from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
 from node.broker.redis.streams import ID_MAX, WAIT_MS_MAX, Glance, Waiter
 from plait.wire.errors import PlaitError
+from replication.runtime.task_pool import acquire
 
 
 class _Source(Struct):
@@ -98,13 +99,10 @@ async def read_group(request: Request) -> Reply:
     identity = (request.broker.names.name, request.session.database, name, read.min_idle_ms, *streams)
     lock = locks.setdefault(identity, trio.StrictFIFOLock())
     is_behind_another = lock.locked()
-    if is_behind_another:
-        with trio.move_on_after(left_s()) as waiting:
-            await lock.acquire()
-        if waiting.cancelled_caught:
-            return NULL_ARRAY
-    else:
-        lock.acquire_nowait()
+    with trio.move_on_after(left_s()) as waiting:
+        await acquire(lock)
+    if waiting.cancelled_caught:
+        return NULL_ARRAY
     try:
         while True:
             if not is_behind_another:  # otherwise entries may have arrived while another read had the lock

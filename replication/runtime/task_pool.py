@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, NamedTuple, TypeVar
 
+from trio import Lock, StrictFIFOLock
 from trio.lowlevel import (
     Abort,
     Task,
@@ -139,6 +140,14 @@ def run_until_wait(coroutine: Coroutine[Any, Any, object]) -> object:
 def rest_of(coroutine: Any) -> Generator[Any, Any, Any]:
     """Run the rest of a coroutine. Unlike `await`, this accepts one that is suspended."""
     return (yield from coroutine)
+
+
+async def acquire(lock: Lock | StrictFIFOLock) -> None:
+    """Like `lock.acquire`, but take a free lock without leaving the turn."""
+    if lock.locked():
+        await lock.acquire()
+    else:
+        lock.acquire_nowait()
 
 
 class _Work(NamedTuple):

@@ -39,6 +39,17 @@ class Wanted(NamedTuple):
     details: bool = False
 
 
+class JobRecord(NamedTuple):
+    """A job's record, with what its headers say."""
+
+    record: Record
+    offset: int
+    first_offset: int
+    """That of the job's id, which differs in a copy."""
+    task: str
+    check: str
+
+
 class JobReader:
     """Serves one request at a time."""
 
@@ -52,25 +63,25 @@ class JobReader:
 
     async def report(self, offset: int, check: str, wanted: Wanted) -> JobReport | None:
         """Return None if the job is unknown or forgotten. An empty `check` matches any job or message."""
-        record = await self.find(offset, check)
-        if record is None:
+        job = await self.find(offset, check)
+        if job is None:
             return None
-        ending = status.ending_of(self._state, record.offset, self._kept_since_ms())
+        ending = status.ending_of(self._state, job.offset, self._kept_since_ms())
         if ending is not None and ending.kind == Kind.DUPLICATE and ending.pointer != NO_POINTER:
             return await self.report(ending.pointer, "", wanted)  # the job that had the unique key
-        return await self._describe(record, wanted)
+        return await self._describe(job, wanted)
 
-    async def find(self, offset: int, check: str) -> Record | None:
+    async def find(self, offset: int, check: str) -> JobRecord | None:
         """Return the newest record of the job whose id has `offset`, which may be a copy.
 
         Without `check`, the record at `offset` says which job is meant. The copies that name this offset may be
         those of other jobs, which came from another queue.
         """
         if not check:
-            record = await self._read(offset)
-            if record is None or status.delivery_state(self._state, offset) is not None:
-                return record
-            return await self.find(first_offset(dict(record.headers), self._partition, offset), _check_of(record))
+            job = await self._read_job(offset)
+            if job is None or status.delivery_state(self._state, offset) is not None:
+                return job
+            return await self.find(job.first_offset, job.check)
         candidates = [offset]
         if self._state.jobs is not None and offset not in self._state.jobs.unfinished:
             candidates = [*status.copies_of(self._state, offset), offset]
@@ -78,16 +89,16 @@ class JobReader:
             # After a restore, another job can be at the position in the id of a redriven one.
             candidates += status.copies_of(self._state, offset)
         for candidate in candidates:
-            record = await self._read(candidate)
-            if record is not None and check == _check_of(record) and not self._will_be_sent_again(record):
-                return record
+            job = await self._read_job(candidate)
+            if job is not None and check == job.check and not self._will_be_sent_again(job):
+                return job
         return None
 
-    def _will_be_sent_again(self, record: Record) -> bool:
+    def _will_be_sent_again(self, job: JobRecord) -> bool:
         """A job whose relay has aborted its transaction is still in the outbox."""
-        if first_offset(dict(record.headers), self._partition, record.offset) < OUTBOX_OFFSET_MIN:
+        if job.first_offset < OUTBOX_OFFSET_MIN:
             return False
-        ending = status.ending_of(self._state, record.offset, since_ms=0)
+        ending = status.ending_of(self._state, job.offset, since_ms=0)
         return ending is not None and ending.kind == Kind.ABORTED
 
     async def page(self, offset: int, limit: int, task: str, wanted_status: str) -> JobPage:
@@ -100,44 +111,44 @@ class JobReader:
                 return JobPage(reports, (self._partition, candidate))
             if number % STEP_JOBS == 0:
                 await trio.lowlevel.checkpoint()
-            record = await self._read(candidate, read_ahead=True)
-            if record is None or task not in ("", _task_of(record)) or await self._has_newer_copy(record):
+            job = await self._read_job(candidate, read_ahead=True)
+            if job is None or task not in ("", job.task) or await self._has_newer_copy(job):
                 continue
-            if self._will_be_sent_again(record):
+            if self._will_be_sent_again(job):
                 continue
-            report = await self._describe(record, Wanted())
+            report = await self._describe(job, Wanted())
             if report is not None and wanted_status in ("", report.status):
                 reports.append(report)
         return JobPage(reports, None)
 
-    async def _has_newer_copy(self, record: Record) -> bool:
-        offset = first_offset(dict(record.headers), self._partition, record.offset)
+    async def _has_newer_copy(self, job: JobRecord) -> bool:
+        offset = job.first_offset
         if not status.copies_of(self._state, offset):
             return False
-        newest = await self.find(offset, _check_of(record))
-        return newest is not None and newest.offset != record.offset
+        newest = await self.find(offset, job.check)
+        return newest is not None and newest.offset != job.offset
 
-    async def _describe(self, record: Record, wanted: Wanted) -> JobReport | None:
+    async def _describe(self, job: JobRecord, wanted: Wanted) -> JobReport | None:
         state = self._state
-        offset = record.offset
+        offset = job.offset
         is_job = state.jobs is not None and offset in state.jobs.kept  # a job's dead letter has its headers too
         report = JobReport(
             partition=self._partition,
-            offset=first_offset(dict(record.headers), self._partition, offset) if is_job else offset,
-            check=_check_of(record),
+            offset=job.first_offset if is_job else offset,
+            check=job.check,
             latest_offset=offset,
-            task=_task_of(record) if is_job else "",
+            task=job.task if is_job else "",
             status="waiting",
             attempts=0,
-            enqueued_ms=record.timestamp_ms,
-            arguments=record.value if wanted.details else None,
+            enqueued_ms=job.record.timestamp_ms,
+            arguments=job.record.value if wanted.details else None,
         )
         delivery = status.delivery_state(state, offset)
         ending = status.ending_of(state, offset, self._kept_since_ms())
         failures = status.notes_of(state, offset, Kind.ATTEMPT_FAILED)
         if ending is not None:
             status.describe_ended(report, ending, delivery)
-        elif delivery is None or (_task_of(record) and status.is_forgotten_dead_letter(state, offset, delivery)):
+        elif delivery is None or (job.task and status.is_forgotten_dead_letter(state, offset, delivery)):
             return None
         else:
             status.describe_unfinished(state, report, delivery)
@@ -181,6 +192,15 @@ class JobReader:
         record = await self._read(offset)
         return None if record is None else _decode_outcome(record.value or b"")
 
+    async def _read_job(self, offset: int, *, read_ahead: bool = False) -> JobRecord | None:
+        record = await self._read(offset, read_ahead=read_ahead)
+        if record is None:
+            return None
+        headers = dict(record.headers)
+        task = (headers.get(TASK) or b"").decode(errors="replace")
+        check = check_value(record.value, headers.get(NONCE), record.timestamp_ms)
+        return JobRecord(record, offset, first_offset(headers, self._partition, offset), task, check)
+
     async def _read(self, offset: int, *, read_ahead: bool = False) -> Record | None:
         """Return None for a record that has left the queue. Raises StorageDamaged."""
         while self._is_stored(offset):
@@ -203,11 +223,3 @@ class JobReader:
 def _each(ranges: Iterator[Range]) -> Iterator[int]:
     for first, last in ranges:
         yield from range(first, last + 1)
-
-
-def _task_of(record: Record) -> str:
-    return (dict(record.headers).get(TASK) or b"").decode(errors="replace")
-
-
-def _check_of(record: Record) -> str:
-    return check_value(record.value, dict(record.headers).get(NONCE), record.timestamp_ms)

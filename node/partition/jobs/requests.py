@@ -27,10 +27,13 @@ from plait.wire.errors import NotFound, Overloaded
 from plait.wire.headers.jobs import with_origin
 from plait.wire.jobs import UNFINISHED, JobPage, JobReport
 from replication.runtime.environment import NS_PER_MS
+from replication.runtime.pacing import Pacer
 from replication.runtime.promise import Promise
+from replication.runtime.task_pool import acquire
 from replication.storage.log import GroupLog
 
 CACHE_MS = 1_000
+LOOKUPS_PER_ROUND = 16
 
 
 class JobReplica(Protocol):
@@ -55,6 +58,8 @@ class JobRequests:
         self._context = context
         self._retries: dict[int, Promise[Published]] = {}  # the uncommitted copies, by the offset that they copy
         self._turn = trio.Lock()
+        self._pacer = Pacer(context.clock, LOOKUPS_PER_ROUND)
+        """Pauses with the lock, so that a burst of lookups lets the node's other work run between them."""
         self._recent: JobReader | None = None
 
     async def report(self, offset: int, check: str, wanted: Wanted, wait_ms: int) -> JobReport:
@@ -62,8 +67,12 @@ class JobRequests:
         deadline_ns = self._now_ns() + wait_ms * NS_PER_MS
         await self._confirm()
         while True:
-            async with self._turn:  # so that a burst of lookups lets the node's other work run between them
+            await acquire(self._turn)
+            try:
+                await self._pacer.admit()
                 report = await self._recent_reader().report(offset, check, wanted)
+            finally:
+                self._turn.release()
             if report is None:
                 raise NotFound(
                     f"there is no such job or message in {self._replica.name}: the id is wrong, or the job has "
@@ -99,13 +108,13 @@ class JobRequests:
         await self._confirm()
         state = self._replica.state
         copies = status.copies_of(state, offset)
-        record = await self._reader().find(offset, check)
+        found = await self._reader().find(offset, check)
         pending = self._retries.get(latest_offset)
         if pending is None:
             is_unchanged = copies == status.copies_of(state, offset)
-            if record is None or record.offset != latest_offset or not is_unchanged:
+            if found is None or found.offset != latest_offset or not is_unchanged:
                 return
-            pending = self._retries[latest_offset] = self._publish_copy(record)
+            pending = self._retries[latest_offset] = self._publish_copy(found.record)
             pending.then(partial(self._forget_retry, latest_offset))
         own: Promise[Published] = Promise()  # a caller that leaves must not cancel the others' copy
         pending.then(own.complete_from)

@@ -2,36 +2,35 @@
 
 from __future__ import annotations
 
-import trio
-
 from node.state.jobs.tracker import JobTracker, keys_within
+from replication.runtime.promise import Promise
 
 
 class JobWaiters:
     __slots__ = ("_by_offset",)
 
     def __init__(self) -> None:
-        self._by_offset: dict[int, dict[trio.Event, None]] = {}
+        self._by_offset: dict[int, dict[Promise[None], None]] = {}
 
     async def wait(self, jobs: JobTracker, offset: int) -> None:
         """Return once an unfinished job has ended, or `wake_all` is called."""
         jobs.on_ended = self._on_ended
-        event = trio.Event()
-        events = self._by_offset.setdefault(offset, {})
-        events[event] = None
+        end: Promise[None] = Promise()
+        ends = self._by_offset.setdefault(offset, {})
+        ends[end] = None
         try:
-            await event.wait()
+            await end.wait()
         finally:
-            del events[event]
-            if not events:
+            del ends[end]
+            if not ends:
                 del self._by_offset[offset]
 
     def wake_all(self) -> None:
-        for events in self._by_offset.values():
-            for event in events:
-                event.set()
+        for ends in self._by_offset.values():
+            for end in ends:
+                end.resolve(None)
 
     def _on_ended(self, first: int, last: int) -> None:
         for offset in keys_within(self._by_offset, first, last):
-            for event in self._by_offset[offset]:
-                event.set()
+            for end in self._by_offset[offset]:
+                end.resolve(None)

@@ -10,6 +10,7 @@ from plait.wire.native.requests.core import POSITIONS, TAG
 
 ATTRIBUTES_MAX = 8_192
 """More entries than fit into the attributes of a topic or queue."""
+_CLAIMED = ranges("first last", CLAIM_RANGES_MAX)
 
 
 @request(55, "CLAIM")
@@ -21,7 +22,7 @@ class Claim(Request):
 
     tag: Annotated[int, TAG]
     partition: Annotated[int, U31]
-    ranges: Annotated[Sequence[tuple[int, int]], ranges("first last", CLAIM_RANGES_MAX)]
+    ranges: Annotated[Sequence[tuple[int, int]], _CLAIMED]
     """Inclusive offset ranges. If empty, any idle messages are claimed, oldest lease first."""
     idle_ms: Annotated[int, U63]
     """Minimum time since a message was leased."""

@@ -15,6 +15,8 @@ from plait.wire.native.features import (
 from plait.wire.native.fields import U31, U63, partitions_by_topic, ranges
 from plait.wire.native.requests.core import POSITIONS
 
+_TAKEN = ranges("lease_id first_offset last_offset", TAKE_RANGES_MAX)
+
 
 @request(70, "BEGIN_TRANSACTION", last_optional=True)
 class BeginTransaction(Request):
@@ -51,7 +53,7 @@ class TakeInTransaction(Request):
     name: str
     partition: Annotated[int, U31]
     subscription: str
-    ranges: Annotated[Sequence[tuple[int, int, int]], ranges("lease_id first_offset last_offset", TAKE_RANGES_MAX)]
+    ranges: Annotated[Sequence[tuple[int, int, int]], _TAKEN]
     """Inclusive ranges, as (lease id, first offset, last offset)."""
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
+
 import pytest
 
 from plait.wire import errors
@@ -660,3 +663,12 @@ def test_long_response_must_be_a_list():
     for payload in (b"\x01", b"", b"\x81", b"\xa0"):
         with pytest.raises(errors.BadRequest):
             parse_response([responses.LONG_OK, 1], memoryview(payload))
+
+
+def test_no_annotation_uses_a_name_that_a_field_hides():
+    """From Python 3.14, annotations are evaluated late, and find the class's attributes first."""
+    for kind in (layout.kind for layout in parser.REQUESTS.values()):
+        statements = ast.parse(inspect.getsource(kind)).body[0].body
+        annotations = [each.annotation for each in statements if isinstance(each, ast.AnnAssign)]
+        used = {node.id for each in annotations for node in ast.walk(each) if isinstance(node, ast.Name)}
+        assert used.isdisjoint(kind.__struct_fields__), kind
