@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
-from typing import get_args
+from functools import lru_cache, partial
+from typing import NamedTuple, get_args
 
 import trio
 
@@ -40,6 +40,14 @@ CONTROLLER_ENDPOINTS = 2
 CLUSTER_OPERATIONS = ("create", "alter", "describe", "cluster_action", "describe_configs", "alter_configs")
 
 
+class _Place(NamedTuple):
+    partition: int
+    leader: int
+    epoch: int
+    replicas: tuple[tuple[int, bool], ...]
+    """Each node, with whether it is up."""
+
+
 async def metadata(request: Request) -> Response:
     """Describe the live nodes and the topics. Queues appear only when asked for by name or id."""
     body = request.body
@@ -58,13 +66,14 @@ async def metadata(request: Request) -> Response:
     failures: dict[str | bytes, Exception] = {}
     if is_current and body.allow_auto_topic_creation and request.session.options.auto_create_topics:
         failures = await _create_missing(request, [key for key in keys if isinstance(key, str)])
-    described: list[Response] = []
+    described = EncodedArray()
+    encoder = response_encoder(METADATA, request.version).arrays["topics"]
     with request.session.shared_partitions.reading() as reader:
         all_topics = await topics.all() if wants_all_topics else ()
         for topic in all_topics:
             row = await _describe_whole(request, topic, reader)
             if topics.by_id(topic.topic_id) is not None:  # it may have been deleted or denied meanwhile
-                described.append(row)
+                encoder.append(described, row)
         for key in keys:
             await request.pacer.admit()  # lets other tasks run during a long request
             try:
@@ -76,10 +85,10 @@ async def metadata(request: Request) -> Response:
                         raise failures[key]
                     if not is_current:
                         raise unconfirmed_error()
-                described.append(await _describe_whole(request, topics.find(key), reader))
+                encoder.append(described, await _describe_whole(request, topics.find(key), reader))
             except (KafkaError, PlaitError) as error:
                 identity = {"name": key} if isinstance(key, str) else {"topic_id": key}
-                described.append({"error_code": request.code(error, Scope.ADMIN), **identity})
+                encoder.append(described, {"error_code": request.code(error, Scope.ADMIN), **identity})
     return _describe_cluster(request, id_field="node_id") | {"topics": described}
 
 
@@ -102,10 +111,9 @@ async def _describe_whole(request: Request, topic: TopicView, reader: int) -> Re
 
     Concurrent requests share the encoded partitions. `reader` comes from `SharedPartitions.reading`.
     """
-    encoder = response_encoder(METADATA, request.version).arrays["topics"].arrays["partitions"]
 
     def read(numbers: range) -> EncodedArray:
-        return encoder.encode([_describe_partition(request, topic, number) for number in numbers])
+        return _encode_partitions(request.version, tuple([_place(request, topic, number) for number in numbers]))
 
     partitions = EncodedArray()
     for first in range(0, topic.partitions, ITEMS_PER_CHECK):
@@ -115,6 +123,12 @@ async def _describe_whole(request: Request, topic: TopicView, reader: int) -> Re
         partitions.extend(request.session.shared_partitions.get(reader, key, partial(read, numbers)))
     with_rights = request.body.include_topic_authorized_operations
     return _describe_topic(request, topic, with_rights) | {"partitions": partitions}
+
+
+@lru_cache(maxsize=256)  # many topics have the same placement
+def _encode_partitions(version: int, places: tuple[_Place, ...]) -> EncodedArray:
+    encoder = response_encoder(METADATA, version).arrays["topics"].arrays["partitions"]
+    return encoder.encode(list(map(_describe_partition, places)))
 
 
 async def _create_missing(request: Request, names: list[str]) -> dict[str | bytes, Exception]:
@@ -178,7 +192,9 @@ async def describe_topic_partitions(request: Request) -> Response:
             described.append({"name": name, "error_code": request.code(error)})
             continue
         numbers = range(topic.partitions)[start : start + partitions_left]
-        partitions = [_describe_partition(request, topic, number) async for number in request.pacer.each(numbers)]
+        partitions = [
+            _describe_partition(_place(request, topic, number)) async for number in request.pacer.each(numbers)
+        ]
         for partition in partitions:  # Kafka's eligible leader replicas (KIP-966) do not exist in Raft
             partition |= {"eligible_leader_replicas": [], "last_known_elr": []}
         described.append(_describe_topic(request, topic, with_rights=True) | {"partitions": partitions})
@@ -211,17 +227,21 @@ def listed_replicas(request: Request, topic: TopicView, number: int, leader: int
     return _reported_replicas(topology.replicas(topic, number), topology.replication_factor(topic, number), leader)
 
 
-def _describe_partition(request: Request, topic: TopicView, number: int) -> Response:
+def _place(request: Request, topic: TopicView, number: int) -> _Place:
     leader, epoch = request.session.state(Topics).leader(topic, number)
-    replicas = listed_replicas(request, topic, number, leader)
+    return _Place(number, leader, epoch, tuple(listed_replicas(request, topic, number, leader).items()))
+
+
+def _describe_partition(place: _Place) -> Response:
+    number, leader, epoch, replicas = place
     return {
         "error_code": Code.LEADER_NOT_AVAILABLE if leader == NO_NODE else Code.NONE,
         "partition_index": number,
         "leader_id": leader,
         "leader_epoch": epoch,
-        "replica_nodes": list(replicas),
-        "isr_nodes": [node for node, is_up in replicas.items() if is_up],
-        "offline_replicas": [node for node, is_up in replicas.items() if not is_up],
+        "replica_nodes": [node for node, _ in replicas],
+        "isr_nodes": [node for node, is_up in replicas if is_up],
+        "offline_replicas": [node for node, is_up in replicas if not is_up],
     }
 
 

@@ -30,6 +30,9 @@ class PacedEncoder:
             array.append(item, self._encode)
         return array
 
+    def append(self, array: EncodedArray, item: Mapping[str, Any]) -> None:
+        array.append(item, self._encode)
+
     async def with_encoded_arrays(self, message: Mapping[str, Any], pacer: Pacer) -> dict[str, Any]:
         """Return a copy of `message` in which the long or nested arrays are already encoded."""
         result = dict(message)

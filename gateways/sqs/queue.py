@@ -140,9 +140,9 @@ def no_such_queue() -> AwsError:
     return AwsError("QueueDoesNotExist", "The specified queue does not exist.")
 
 
-async def list_queues(session: BrokerSession) -> list[SqsQueue]:
+async def list_queues(session: BrokerSession, containing: str = "") -> list[SqsQueue]:
     """List the queues in this node's catalogue by name, except those that belong to one connection."""
-    views = await session.topology.topics("queue")
+    views = await session.topology.topics("queue", containing=containing)
     queues = [_queue(session, view) async for view in session.topology.pacer().each(views)]
     return sorted((queue for queue in queues if not queue.settings.exclusive), key=lambda queue: queue.name)
 

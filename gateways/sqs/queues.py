@@ -173,8 +173,8 @@ async def _list(request: Request, params: ListQueues) -> Result:
     except ValueError:
         raise AwsError("InvalidParameterValue", "NextToken is not one that ListQueues returned.") from None
     await request.broker.topology.refresh().wait()
-    names = request.local_names(queue.name for queue in await list_queues(request.broker))
     prefix = request.stored_name(params.queue_name_prefix)
+    names = request.local_names(queue.name for queue in await list_queues(request.broker, containing=prefix))
     names = [name for name in names if name > after and name.startswith(prefix)]
     result: Result = {"QueueUrls": [request.queue_url(name) for name in names[:limit]]} if names else {}
     if params.max_results is not None and len(names) > limit:

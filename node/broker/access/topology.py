@@ -151,13 +151,13 @@ class SessionTopology(GuardedService):
             return False
         return queue.settings.rules.is_quorum or queue.settings.max_deliveries is not None
 
-    async def topics(self, kind: Kind = "topic", right: Right = "any") -> list[TopicView]:
-        """List the topics, or the queues, on which the user has any right."""
+    async def topics(self, kind: Kind = "topic", right: Right = "any", containing: str = "") -> list[TopicView]:
+        """List the topics, or the queues, on which the user has any right. `containing` is a part of the name."""
         self._guard.require_login()
         catalogue = self._guard.catalogue
         pacer = self.pacer()
         await pacer.admit(catalogue.topic_count)
-        topics = list(catalogue.topics(kind))
+        topics = [topic for topic in catalogue.topics(kind) if containing in topic.name]
         views = []
         async for topic in pacer.each(topics):
             view = self._if_visible(topic, right)

@@ -135,7 +135,7 @@ def _rising_matches(batch: Buffer, timestamp_ms: int, kept: Sequence[Range], max
     """
     header = read_header(batch)
     at_least_ms = timestamp_ms
-    for record in iterate(batch, max_bytes):
+    for record in iterate(batch, max_bytes, since_ms=timestamp_ms):
         if record.timestamp_ms >= at_least_ms:
             # A malformed record may claim an offset outside its batch.
             offset = min(max(record.offset, header.base_offset), header.last_offset)

@@ -96,10 +96,13 @@ class RecordRun:
         return self.base_offset + self.first_delta + self.count - 1
 
 
-def iterate(buffer: Buffer, max_bytes: int = DECOMPRESSED_BYTES_MAX, *, verify: bool = True) -> Iterator[Record]:
+def iterate(
+    buffer: Buffer, max_bytes: int = DECOMPRESSED_BYTES_MAX, *, verify: bool = True, since_ms: int | None = None
+) -> Iterator[Record]:
     """Yield the records of concatenated batches, skipping control batches.
 
-    `max_bytes` limits each batch's decompressed size, and `verify` checks the CRCs. Raises BatchInvalid.
+    `max_bytes` limits each batch's decompressed size, and `verify` checks the CRCs. Records with a timestamp
+    before `since_ms` are skipped. Raises BatchInvalid.
     """
     for batch in split(buffer):
         header = read_header(batch)
@@ -107,7 +110,7 @@ def iterate(buffer: Buffer, max_bytes: int = DECOMPRESSED_BYTES_MAX, *, verify: 
             raise BatchInvalid(f"the batch at offset {header.base_offset} is damaged: its CRC-32C is wrong")
         if not header.is_control:
             for body, section in sections(batch, header, max_bytes):
-                yield from records_of(body, section)
+                yield from records_of(body, section, since_ms)
 
 
 def sections(batch: Buffer, header: BatchHeader, max_bytes: int = DECOMPRESSED_BYTES_MAX) -> Iterator[Section]:
@@ -159,11 +162,11 @@ def batch_records(batch: Buffer, header: BatchHeader, max_bytes: int = DECOMPRES
         yield from checked_records(body, section)
 
 
-def records_of(body: Buffer, header: BatchHeader) -> Iterator[Record]:
+def records_of(body: Buffer, header: BatchHeader, since_ms: int | None = None) -> Iterator[Record]:
     """Iterate over the records of a decompressed batch. Raises BatchInvalid."""
     append_time = header.timestamp_type == "append"
     base_ms = header.max_timestamp_ms if append_time else header.base_timestamp_ms
-    return _walk(as_bytes(body), header.base_offset, base_ms, append_time, repeat(None, header.count))
+    return _walk(as_bytes(body), header.base_offset, base_ms, append_time, repeat(None, header.count), since_ms)
 
 
 def checked_records(body: Buffer, header: BatchHeader) -> Iterator[Record]:
@@ -190,7 +193,12 @@ def iterate_run(run: RecordRun) -> Iterator[Record]:
 
 
 def _walk(
-    data: bytes, base_offset: int, base_ms: int, append_time: bool, deltas: Iterable[int | None]
+    data: bytes,
+    base_offset: int,
+    base_ms: int,
+    append_time: bool,
+    deltas: Iterable[int | None],
+    since_ms: int | None = None,
 ) -> Iterator[Record]:
     """Decode one record per item of `deltas`, which overrides the record's offset delta unless it is None.
 
@@ -216,6 +224,10 @@ def _walk(
                 timestamp_delta_ms = (low >> 1) ^ -(low & 1)
             else:
                 timestamp_delta_ms, at = read_varint(data, at + 1)
+            timestamp_ms = base_ms if append_time else base_ms + timestamp_delta_ms
+            if since_ms is not None and timestamp_ms < since_ms and at < end <= size:
+                at = end
+                continue
             low = data[at]
             if low < 0x80:
                 at += 1
@@ -243,13 +255,7 @@ def _walk(
                 raise _damaged(at, "a record's parts do not fit its length, or its offset the batch")
             if index is not None:
                 delta = index
-            yield Record(
-                base_offset + delta,
-                base_ms if append_time else base_ms + timestamp_delta_ms,
-                key,
-                value,
-                data[at:end],
-            )
+            yield Record(base_offset + delta, timestamp_ms, key, value, data[at:end])
             at = end
     except IndexError:
         raise _damaged(size, "it ends inside a record") from None

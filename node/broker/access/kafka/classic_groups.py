@@ -89,10 +89,11 @@ class SessionClassicGroups(GuardedService):
         guard = self._guard
         guard.require_login()
         reports = await self._broker.classic_groups.coordinated_here().wait()
+        sees_all = guard.unrestricted or guard.acl("cluster", "describe")
         return [
             self._localize(report)
             async for report in self._broker.topology.pacer().each(reports)
-            if guard.names.has(report.name) and (guard.acl("cluster", "describe") or self._may_view(report))
+            if guard.names.has(report.name) and (sees_all or self._may_view(report))
         ]
 
     def _key(self, group: str) -> str:
