@@ -23,7 +23,10 @@ from node.broker import TopicView
 from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
 from node.broker.redis.streams import ID_MAX, WAIT_MS_MAX, Glance, Waiter
 from plait.wire.errors import PlaitError
+from replication.runtime.promise import all_of, start
 from replication.runtime.task_pool import acquire
+
+CREATIONS_AT_ONCE = 64
 
 
 class _Source(Struct):
@@ -39,7 +42,7 @@ class _Source(Struct):
         self.idle = None
         if seen is not None and self.after_id is None:
             stream, glance = seen
-            if glance.read_id is not None and glance.read_id >= glance.last_id:
+            if glance.has_consumer and glance.read_id is not None and glance.read_id >= glance.last_id:
                 self.idle = stream, Wakeup(glance.end_offset, glance.version, after_ms=None)
 
     async def read(self, read: GroupRead, group: StreamGroupHandle) -> list[Reply] | None:
@@ -69,9 +72,8 @@ async def read_group(request: Request) -> Reply:
     stream_count = len(streams) // 2
     keys = streams[:stream_count]
     sources = []
-    for key, position, seen in zip(
-        keys, streams[stream_count:], await _glance(request, keys, name, read), strict=True
-    ):
+    glances = await _glance(request, keys, name, read)
+    for key, position, seen in zip(keys, streams[stream_count:], glances, strict=True):
         access = GroupAccess(request, key, name, option=" in XREADGROUP with GROUP option")
         has_group = seen is not None and seen[1].read_id is not None
         if stream_count > 1 and not has_group:  # a missing group must fail the command before any stream delivers
@@ -89,6 +91,14 @@ async def read_group(request: Request) -> Reply:
     def left_s() -> float:
         return max(0.0, deadline_s - clock.monotonic_ns() / 1e9)
 
+    async def glance_again() -> None:
+        for source, seen in zip(sources, await _glance(request, keys, name, read), strict=True):
+            source.note(seen)
+
+    lacking = [source for source, seen in zip(sources, glances, strict=True) if seen and not seen[1].has_consumer]
+    if len(lacking) > 1:
+        await _create_consumer(request, lacking, read.consumer)
+        await glance_again()
     by_stream = await _read_all(sources, read)
     if by_stream or block_ms is None or not request.may_block:
         return by_stream or NULL_ARRAY
@@ -112,12 +122,20 @@ async def read_group(request: Request) -> Reply:
                 if left_s() == 0:
                     return NULL_ARRAY
             is_behind_another = False
-            for source, seen in zip(sources, await _glance(request, keys, name, read), strict=True):
-                source.note(seen)
+            await glance_again()
             if by_stream := await _read_all(sources, read):
                 return by_stream
     finally:
         lock.release()
+
+
+async def _create_consumer(request: Request, sources: list[_Source], consumer: bytes) -> None:
+    """Let the streams share their rounds, which their reads would not. A read then reports any error."""
+    tasks = request.session.node.tasks
+    for first in range(0, len(sources), CREATIONS_AT_ONCE):
+        together = sources[first : first + CREATIONS_AT_ONCE]
+        creations = [source.access.run(lambda group: group.create_consumer(consumer)) for source in together]
+        await all_of([start(tasks, "create consumer", creation) for creation in creations]).wait()
 
 
 async def _glance(

@@ -246,7 +246,8 @@ class Glance(NamedTuple):
 
     last_id: int
     read_id: int | None
-    """The last ID that the group has delivered. None if the group lacks the consumer, or does not exist."""
+    """The last ID that the group has delivered. None if there is no such group."""
+    has_consumer: bool
     end_offset: int
     version: int
 
@@ -266,11 +267,11 @@ class GlanceRpc(PartitionRead[Any]):
         if end_offset < state.next_offset:
             return None
         group = None if self.group is None else state.stream_groups.groups.get(self.group)
-        read_id = None
-        if group is not None and self.consumer in group.consumers:
-            group.consumers[self.consumer].polled_ms = partition.group_reads.now_ms()
-            read_id = group.last_id
-        return Glance(state.stream.last_id, read_id, end_offset, state.stream_groups.version)
+        read_id = None if group is None else group.last_id
+        consumer = None if group is None else group.consumers.get(self.consumer)
+        if consumer is not None:
+            consumer.polled_ms = partition.group_reads.now_ms()
+        return Glance(state.stream.last_id, read_id, consumer is not None, end_offset, state.stream_groups.version)
 
     @classmethod
     def decode_response(cls, fields: list[Any], payload: memoryview) -> Glance | None:

@@ -102,3 +102,22 @@ async def test_a_request_in_a_bundle_finds_a_leader_that_has_moved(zones):
     for _ in range(10):
         (found,) = await reader.call("XREAD", "STREAMS", *KEYS, *[0] * len(KEYS))
         assert found == [moved.encode(), [[entry_id, [b"n", b"1"]]]]
+
+
+@in_zones()
+async def test_a_new_consumer_is_created_in_all_streams_together(zones):
+    reader, _ = await prepare(zones)
+    began_s = trio.current_time()
+    assert await reader.call("XREADGROUP", "GROUP", "g", "new", "STREAMS", *KEYS, *[">"] * len(KEYS)) is None
+    assert trio.current_time() - began_s <= 7 * zones.round_trip_s + 3 * zones.sync_s
+    for key in KEYS:
+        assert len(await reader.call("XINFO", "CONSUMERS", key, "g")) == 2
+
+
+@in_zones()
+async def test_a_read_that_names_a_missing_group_creates_no_consumer(zones):
+    reader, _ = await prepare(zones)
+    await reader.call("XGROUP", "DESTROY", KEYS[-1], "g")
+    with pytest.raises(Refused, match="NOGROUP"):
+        await reader.call("XREADGROUP", "GROUP", "g", "new", "STREAMS", *KEYS, *[">"] * len(KEYS))
+    assert len(await reader.call("XINFO", "CONSUMERS", KEYS[0], "g")) == 1
