@@ -52,6 +52,9 @@ class PricePublisher(Program):
                     await topic.publish_many(messages)
             except PlaitError as error:
                 self.reached(error)
+                if draw >= LEFT:  # it can still be stored after a later transaction, which is another producer's
+                    for value in values:
+                        self._prices.values[value].stream += " after an error"
                 if draw >= LEFT or error.unknown:  # some may be stored, or all
                     continue
                 kept = False

@@ -248,16 +248,19 @@ async def see_deals(client: Client, deals: TransactionLedger, tell: Callable[[st
     orders, mails = await client.queue(ORDERS), await client.queue(MAILS)
     invoices = await client.topic(INVOICES)
     while True:
+        known_orders = len(deals.orders.places)
         waiting = (await orders.backlog()).records, len(deals.orders.left())
         unended = [(each["name"], each["state"]) for each in await client.transactions()]
         sent = (await mails.backlog()).records, len(deals.mails.left())
-        if not any((*waiting, *unended, *sent)):
+        if any((*waiting, *unended, *sent)):
+            tell(f"orders {waiting}, transactions {unended}, mails {sent}")
+            await trio.sleep(LOOK_S)
+            continue
+        content: dict[int, list[tuple[int, bytes]]] = {partition: [] for partition in range(invoices.partitions)}
+        async for message in invoices.read(to_end=True):
+            content[message.partition].append((message.offset, message.value))
+        if len(deals.orders.places) == known_orders:  # a publish whose outcome was unknown can be stored this late
             break
-        tell(f"orders {waiting}, transactions {unended}, mails {sent}")
-        await trio.sleep(LOOK_S)
-    content: dict[int, list[tuple[int, bytes]]] = {partition: [] for partition in range(invoices.partitions)}
-    async for message in invoices.read(to_end=True):
-        content[message.partition].append((message.offset, message.value))
     deals.finish(content)
     wanted = [value for records in content.values() for _, value in records if is_picked(value)]
     await see_subscription(invoices, PICKED, deals.picked, wanted, tell)
