@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from statistics import geometric_mean
+
+from tests.compare.table import number
 from tests.manual.markdown import table, tables_in
 from tests.tidy.repository import text_of
 
@@ -33,6 +36,31 @@ def summary(heading: str, *also_omitted: str) -> str:
 
 def loopback_parts() -> dict[str, str]:
     return {"loopback": summary("Loopback", BUSIEST_NODE)}
+
+
+def everyday_figures(heading: str) -> list[tuple[str, ...]]:
+    """Return a row of `everyday` for each table that has a peer."""
+    figures = []
+    for titles, rows in tables_in(results(heading)):
+        ratios = {title: float(ratio) for title, _, ratio, *_ in rows if ratio != "-"}
+        if ratios:
+            lowest = min(ratios, key=ratios.__getitem__)
+            mean = geometric_mean(ratios.values())
+            figures.append((titles[0], lowest, str(len(ratios)), number(mean), number(ratios[lowest])))
+    return figures
+
+
+def everyday(heading: str) -> str:
+    titles = ("Compared", "Operation with the lowest ratio", "Operations", "Geometric mean", "Lowest")
+    return table(titles, everyday_figures(heading), numeric_columns=3)
+
+
+def job_parts() -> dict[str, str]:
+    return {
+        "jobs": summary("Job stacks"),
+        "everyday": everyday("Everyday operations"),
+        "held out": everyday("Operations that were kept aside"),
+    }
 
 
 def cloud_parts() -> dict[str, str]:

@@ -11,6 +11,7 @@ PAGES = {
     "docs/reference/backup-format.md": formats.backup_parts,
     "docs/reference/benchmarks.md": benchmarks.loopback_parts,
     "docs/reference/benchmarks-cloud.md": benchmarks.cloud_parts,
+    "docs/reference/benchmarks-jobs.md": benchmarks.job_parts,
     "docs/reference/benchmarks-scale.md": benchmarks.scale_parts,
     "docs/reference/commands.md": commands.parts,
     "docs/reference/limits.md": limits.parts,

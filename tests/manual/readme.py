@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from tests.manual.benchmarks import RESULTS, results
+from tests.manual.benchmarks import RESULTS, everyday, results, summary
 from tests.manual.markdown import table, tables_in
 from tests.tidy.repository import text_of
 
@@ -131,6 +131,8 @@ def parts() -> dict[str, str]:
     empty = [row for _, row in rows_under("Empty cluster", page)]
     return {
         "events": f"{demo_events():,}",
+        "jobs": summary("Job stacks"),
+        "everyday": everyday("Everyday operations"),
         "performance": performance(zone_rates(), rates),
         "counts": f"{len(rabbitmq)} loopback rates compared with RabbitMQ, Plait's is higher in {higher} "
         f"and lower in {lower}",

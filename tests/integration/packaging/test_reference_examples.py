@@ -28,6 +28,7 @@ WITHOUT_FEATURE = {
     "benchmark-method",
     "benchmarks",
     "benchmarks-cloud",
+    "benchmarks-jobs",
     "benchmarks-scale",
     "changelog-0.1",
     "changelog-0.2",
