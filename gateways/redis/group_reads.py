@@ -72,7 +72,8 @@ async def read_group(request: Request) -> Reply:
     stream_count = len(streams) // 2
     keys = streams[:stream_count]
     sources = []
-    glances = await _glance(request, keys, name, read)
+    # One stream is read at once, which is faster if it has entries.
+    glances = await _glance(request, keys, name, read) if stream_count > 1 else [None]
     for key, position, seen in zip(keys, streams[stream_count:], glances, strict=True):
         access = GroupAccess(request, key, name, option=" in XREADGROUP with GROUP option")
         has_group = seen is not None and seen[1].read_id is not None
