@@ -30,6 +30,9 @@ class Waiter:
             del fetches.watchers[watcher]
         for poll in self._polls:
             poll.abandon()
+        # Both refer to this waiter. Such a cycle would keep the request's records until the next collection.
+        self._watched.clear()
+        self._polls.clear()
 
     @property
     def has_news(self) -> bool:
