@@ -15,7 +15,7 @@ from weakref import WeakSet
 import anyio
 
 from plait.client.network.connection import closed_error
-from plait.client.runtime.event_loop import EventLoop, declare_asyncio, new_event
+from plait.client.runtime.event_loop import EventLoop, declare_asyncio, new_event, start_asyncio_task
 
 INBOX_LINGER_S = 0.001
 """How long records and acks are collected before the event loop takes them, to save costly thread switches."""
@@ -129,7 +129,9 @@ class Call:
         self._error: BaseException | None = None
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._run())
+        task = start_asyncio_task(self._run())
+        if not task.done():
+            self._task = task
 
     def cancel(self) -> None:
         if self._task is not None:

@@ -74,11 +74,16 @@ class HandlerMessage(Leased):
 
     async def settle(self, action: str, outcome: bytes, delay_s: float = 0, error: str = "") -> None:
         """Ack, return or reject the message on the worker's behalf. A job's `outcome` is stored with that."""
-        if outcome and self._settled is False:
-            self.lease.tracker.check_usable()
-            delay_ms = round(delay_s * 1000)
-            self._settled = self.lease.tracker.settle(self.lease, self.offset, action, delay_ms, error, outcome)
-        await self._settle(action, delay_s, error=error)
+        if self._settled is not False:
+            await self._settle(action)
+            return
+        tracker = self.lease.tracker
+        tracker.check_usable()
+        offset = self.offset
+        delay_ms = round(delay_s * 1000)
+        can_wait = action == "ack"  # its slot is free already
+        self._settled = tracker.settle(self.lease, offset, action, delay_ms, error, outcome, can_wait)
+        await self._settled.confirmed(offset)
 
     def read_only(self) -> Received:
         return Received(self._record, self.partition, self.lease.tracker.namespace)

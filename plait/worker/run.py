@@ -6,12 +6,11 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from anyio.abc import TaskGroup
-
 from plait.client.client import Client
 from plait.client.queues.consumer import Consumer
 from plait.worker.calls import Call
 from plait.worker.hooks import Hook
+from plait.worker.job_tasks import JobTasks
 from plait.worker.loop_portal import LoopPortal
 from plait.worker.messages import HandlerMessage
 from plait.worker.progress import ProgressThrottle
@@ -24,7 +23,7 @@ class Run:
 
     consumer: Consumer
     message: HandlerMessage
-    tasks: TaskGroup
+    tasks: JobTasks
     number: int = 1
     """The number of the attempt."""
     crashes: int = 0

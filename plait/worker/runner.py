@@ -6,6 +6,7 @@ import math
 from contextlib import suppress
 
 import anyio
+from anyio.lowlevel import checkpoint
 
 from plait.client.messages.leases import lease_lost
 from plait.client.queues.consumer import Consumer
@@ -13,6 +14,7 @@ from plait.client.runtime.backoff import JitteredBackoff
 from plait.wire.errors import LeaseLost, NotFound, PlaitError, Unavailable
 from plait.wire.native.features import ISOLATION_CRASHES_MIN
 from plait.worker.isolation import Isolation
+from plait.worker.job_tasks import open_job_tasks
 from plait.worker.logs import logger
 from plait.worker.messages import HandlerMessage
 from plait.worker.processor import Processor
@@ -22,6 +24,8 @@ from plait.worker.sources import Declared
 
 BUSY_DELAY_S = 1.0
 """The delay of a message that cannot run in this worker yet."""
+TURN_S = 0.002
+"""How long jobs that never wait may run in a row, before their acks are sent and other tasks run."""
 
 
 class Runner:
@@ -44,6 +48,8 @@ class Runner:
         self._receive_scope = anyio.CancelScope()
         """Covers every wait except that for running handlers."""
         self._released = -1
+        self._clock = self._client._connection.loop.time
+        self._yield_at_s = 0.0
         self._positions: set[tuple[int, int]] = set()  # of the running messages
 
     def stop(self) -> None:
@@ -91,7 +97,7 @@ class Runner:
         failure: PlaitError | None = None
         self.slots.attach(consumer)
         try:
-            async with consumer, anyio.create_task_group() as tasks:
+            async with consumer, open_job_tasks() as tasks:
                 with anyio.CancelScope() as self._receive_scope:
                     try:
                         while not self._stopped:
@@ -106,6 +112,9 @@ class Runner:
             raise failure
 
     async def _take_next(self, consumer: Consumer) -> HandlerMessage:
+        if self._clock() > self._yield_at_s:
+            await checkpoint()
+            self._yield_at_s = self._clock() + TURN_S
         await self.slots.reserve()
         try:
             message = await self._next(consumer)

@@ -14,12 +14,12 @@ from contextlib import contextmanager
 from typing import Any
 
 import anyio
-from anyio.abc import TaskGroup
 
 from plait.client.runtime.event_loop import on_asyncio
 from plait.worker.attempt import Attempt, StopReason
 from plait.worker.calls import Call
 from plait.worker.failures import is_interruption
+from plait.worker.job_tasks import JobTasks
 from plait.worker.run import Run
 
 CLEANUP_S = 5.0
@@ -41,7 +41,7 @@ class Stopper:
         self._asyncio_timeout: asyncio.Timeout | None = None
         self._timer: anyio.CancelScope | None = None
 
-    async def run(self, function: Callable[[], Awaitable[Any]], tasks: TaskGroup, timeout_s: float | None) -> Any:
+    async def run(self, function: Callable[[], Awaitable[Any]], tasks: JobTasks, timeout_s: float | None) -> Any:
         """If the attempt gets a `stop_reason`, neither the result nor the exception means anything."""
         if timeout_s is None:
             result = await self._run_stoppably(function)
@@ -50,8 +50,8 @@ class Stopper:
             return result
         call = Call(is_in_thread=False)  # in a task of its own, because a coroutine can shield itself
         self._calls.append(call)
-        tasks.start_soon(self._run_call, function, call, timeout_s)
         with anyio.CancelScope() as self._timer:
+            tasks.start_soon(self._run_call, function, call, timeout_s)
             await call.ended.wait()
         if not call.ended.is_set():  # it may have blocked the event loop, and then returned
             self.stop("time limit")

@@ -22,6 +22,8 @@ Range = tuple[int, int]
 """(first, last) offsets, inclusive."""
 LeasedRange = tuple[int, int, int]
 """(lease id, first offset, last offset)."""
+_Key = tuple[int, str, int, str, bool]
+"""What the records of one settlement share: (partition, action, span_ms, error, can_wait)."""
 
 
 class Lease:
@@ -243,13 +245,14 @@ class LeaseTracker:
         """Returns the broker's limit on a record, which also applies to the outcomes in one request."""
         self.on_ends_changed: Callable[[], None] = lambda: None
         """Called when a lease may end earlier than was known."""
+        self.on_can_wait = dirty
+        """Called instead of `dirty` for a settlement that can wait for others."""
         self._dirty = dirty  # tells the consumer that it has work, such as settlements to send
         self._leases: dict[Lease, None] = {}  # an ordered set, in the order of delivery
-        self._settlements: dict[tuple[int, str, int, str], Settlement] = {}
-        """The unsent settlements, by (partition, action, span_ms, error)."""
+        self._settlements: dict[_Key, Settlement] = {}  # unsent
         self._renewals: list[Settlement] = []  # unsent too
-        self._of_jobs: dict[tuple[int, str, int, str], list[Settlement]] = {}
-        """The unsent settlements with outcomes, by the same key. Each fits in one frame."""
+        self._of_jobs: dict[_Key, list[Settlement]] = {}
+        """The unsent settlements with outcomes. Each fits in one frame."""
 
     @property
     def has_unsent(self) -> bool:
@@ -262,7 +265,14 @@ class LeaseTracker:
         return lease
 
     def settle(
-        self, lease: Lease, offset: int, action: str, span_ms: int = 0, error: str = "", outcome: bytes = b""
+        self,
+        lease: Lease,
+        offset: int,
+        action: str,
+        span_ms: int = 0,
+        error: str = "",
+        outcome: bytes = b"",
+        can_wait: bool = False,
     ) -> Settlement:
         """Queue `action` (such as "ack") for one record. For "return" (nack), `span_ms` is the retry delay.
 
@@ -282,7 +292,7 @@ class LeaseTracker:
         self.open_records -= 1
         if not lease.open_records:
             del self._leases[lease]
-        key = lease.partition, action, span_ms, error
+        key = lease.partition, action, span_ms, error, can_wait
         if outcome:
             settlement = self._add_outcome(key, (lease.lease_id, offset), outcome)
         else:
@@ -290,7 +300,7 @@ class LeaseTracker:
         settlement.add(lease.lease_id, offset, offset)
         return settlement
 
-    def _add_outcome(self, key: tuple[int, str, int, str], job: tuple[int, int], outcome: bytes) -> Settlement:
+    def _add_outcome(self, key: _Key, job: tuple[int, int], outcome: bytes) -> Settlement:
         settlements = self._of_jobs.setdefault(key, [])
         latest = settlements[-1] if settlements else None
         outcomes = None if latest is None else latest.outcomes
@@ -300,10 +310,11 @@ class LeaseTracker:
             or len(outcomes) == OUTCOMES_MAX
             or latest.outcome_bytes + len(outcome) > self.record_bytes_max()
         ):
-            latest = Settlement(*key)
+            partition, action, span_ms, error, can_wait = key
+            latest = Settlement(partition, action, span_ms, error)
             outcomes = latest.outcomes = {}
             settlements.append(latest)
-            self._dirty()
+            self._announce(can_wait)
         outcomes[job] = outcome
         latest.outcome_bytes += len(outcome)
         return latest
@@ -466,14 +477,22 @@ class LeaseTracker:
         self.open_records = 0
         return self.collect()
 
-    def _open(self, partition: int, action: str, span_ms: int, error: str = "") -> Settlement:
+    def _open(
+        self, partition: int, action: str, span_ms: int, error: str = "", can_wait: bool = False
+    ) -> Settlement:
         """Return the unsent settlement with these properties, and create it if there is none."""
-        key = (partition, action, span_ms, error)
+        key = (partition, action, span_ms, error, can_wait)
         settlement = self._settlements.get(key)
         if settlement is None:
             settlement = self._settlements[key] = Settlement(partition, action, span_ms, error)
-            self._dirty()
+            self._announce(can_wait)
         return settlement
+
+    def _announce(self, can_wait: bool) -> None:
+        if can_wait:
+            self.on_can_wait()
+        else:
+            self._dirty()
 
 
 def _without_overlaps(leases: Sequence[Lease]) -> list[list[Lease]]:

@@ -73,6 +73,8 @@ EXTENSIONS_PER_LEASE = 3
 """Renewals per lease period, so that a lease survives missed renewals."""
 DECODE_RECORDS = 1_000
 """Messages decoded at a time; the blocking client takes these without a call into the event loop."""
+ACK_LINGER_S = 0.003
+"""How long a worker's ack waits for others while more messages are ready."""
 TICK_MIN_S = 0.01
 """Minimum interval between a consumer's checks for a blocked event loop."""
 RECLAIM_S = 75.0
@@ -166,6 +168,7 @@ class Attachment:
         tracker.namespace = self.connection.namespace
         tracker.check_usable = self.connection.check_usable
         tracker.clock = self.connection.loop.time
+        tracker.on_can_wait = self._collect_unless_busy
         tracker.on_ends_changed = self.watches.check
         tracker.record_bytes_max = partial(record_bytes_max, self.connection)
         return tracker
@@ -629,6 +632,12 @@ class Attachment:
             self.connection.before_write(self._collect)
         else:  # without a connection, `before_write` would collect the settlement before it has its ranges
             self.connection.timers.call_later(0, self._collect)
+
+    def _collect_unless_busy(self) -> None:
+        if self._runs or self._ready:
+            self.connection.timers.call_later(ACK_LINGER_S, self._collect)
+        else:
+            self._schedule_collect()
 
     def _collect(self) -> None:
         """Send the settlements that the tracker has batched."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from importlib import import_module
 from typing import Any, Protocol
@@ -35,6 +35,13 @@ class Event(Protocol):
 def new_event() -> Event:
     """Return the running loop's own kind of event, which is cheaper than anyio's. Wait for it only while unset."""
     return asyncio.Event() if on_asyncio() else sys.modules["trio"].Event()
+
+
+def start_asyncio_task(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Start a task. From Python 3.12, it runs up to its first wait within this call, which saves an iteration."""
+    if sys.version_info >= (3, 12):
+        return asyncio.Task(coroutine, loop=asyncio.get_running_loop(), eager_start=True)
+    return asyncio.create_task(coroutine)
 
 
 class EventLoop:
