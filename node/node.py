@@ -561,7 +561,7 @@ class Node:
         bootstrap = None
         if founders:
             bootstrap = Bootstrap(identity.cluster_id, initial_nodes=founders, coordinators=coordinators)
-        metadata = Metadata(self.scheduler, environment, identity.node_id, bootstrap, self.peers)
+        metadata = Metadata(self.scheduler, self.tasks, environment, identity.node_id, bootstrap, self.peers)
         self.metadata = metadata
         self.health.metadata = metadata
         self._live_copy.was_removed = metadata.catalogue.node_was_removed

@@ -48,7 +48,7 @@ class HttpGateway(HttpListener):
         """The open connections by their number, least recently used first."""
         self._clients_max = connections_max
         self._routes = routes
-        self._tasks = env.tasks
+        self._tasks = env.tasks  # not the node's pool, which stops with the node
 
     async def run(self) -> None:
         await self.run_with_sampler(self._routes.keep_history)

@@ -10,18 +10,18 @@ import trio
 from msgspec import Struct
 
 from gateways.redis.arguments import integer
+from gateways.redis.blocking import Block, Idle
 from gateways.redis.entry import entry_reply
 from gateways.redis.errors import SYNTAX, RedisError, text
 from gateways.redis.group_access import GroupAccess
-from gateways.redis.keys import Keys
+from gateways.redis.keys import Keys, Seen
 from gateways.redis.replies import NULL_ARRAY, Pairs, Reply
 from gateways.redis.session import Context, Request
 from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import format_id, parse_id
 from gateways.redis.table import Handlers
-from node.broker import TopicView
-from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle, Wakeup
-from node.broker.redis.streams import ID_MAX, WAIT_MS_MAX, Glance, Waiter
+from node.broker.redis.stream_groups import Delivery, GroupRead, StreamGroupHandle
+from node.broker.redis.streams import ID_MAX
 from plait.wire.errors import PlaitError
 from replication.runtime.promise import all_of, start
 from replication.runtime.task_pool import acquire
@@ -35,15 +35,14 @@ class _Source(Struct):
     access: GroupAccess
     after_id: int | None
     """Where to read the consumer's pending entries from, or None for new entries."""
-    idle: tuple[TopicView, Wakeup] | None = None
-    """While the stream is known to have nothing to deliver: what to wait for before reading again."""
+    idle: Idle | None = None
 
-    def note(self, seen: tuple[TopicView, Glance] | None) -> None:
+    def note(self, seen: Seen | None) -> None:
         self.idle = None
         if seen is not None and self.after_id is None:
-            stream, glance = seen
+            glance = seen.glance
             if glance.has_consumer and glance.read_id is not None and glance.read_id >= glance.last_id:
-                self.idle = stream, Wakeup(glance.end_offset, glance.version, after_ms=None)
+                self.idle = Idle.since(seen)
 
     async def read(self, read: GroupRead, group: StreamGroupHandle) -> list[Reply] | None:
         """Run the request `read` on this stream. Return None if it asks for new entries and there are none."""
@@ -51,7 +50,7 @@ class _Source(Struct):
             return list(map(delivery_reply, await group.read_history(read.consumer, self.after_id, read.limit)))
         deliveries, wakeup = await group.read(read)
         if not deliveries:
-            self.idle = self.access.stream, wakeup
+            self.idle = Idle(self.access.stream, wakeup)
             return None
         if read.min_idle_ms is None:
             return list(map(delivery_reply, deliveries))
@@ -76,7 +75,7 @@ async def read_group(request: Request) -> Reply:
     glances = await _glance(request, keys, name, read) if stream_count > 1 else [None]
     for key, position, seen in zip(keys, streams[stream_count:], glances, strict=True):
         access = GroupAccess(request, key, name, option=" in XREADGROUP with GROUP option")
-        has_group = seen is not None and seen[1].read_id is not None
+        has_group = seen is not None and seen.glance.read_id is not None
         if stream_count > 1 and not has_group:  # a missing group must fail the command before any stream delivers
             await access.require()
         source = _Source(access, after_id=None)
@@ -85,18 +84,15 @@ async def read_group(request: Request) -> Reply:
                 source.after_id = _parse_position(position)
         source.note(seen)
         sources.append(source)
-    clock = request.session.env.clock
-    # BLOCK 0 waits forever. Without BLOCK, `block_ms` is None and the deadline is not used.
-    deadline_s = clock.monotonic_ns() / 1e9 + (block_ms / 1_000 if block_ms else float("inf"))
-
-    def left_s() -> float:
-        return max(0.0, deadline_s - clock.monotonic_ns() / 1e9)
+    block = Block(request, block_ms or 0, for_groups=True)
 
     async def glance_again() -> None:
         for source, seen in zip(sources, await _glance(request, keys, name, read), strict=True):
             source.note(seen)
 
-    lacking = [source for source, seen in zip(sources, glances, strict=True) if seen and not seen[1].has_consumer]
+    lacking = [
+        source for source, seen in zip(sources, glances, strict=True) if seen and not seen.glance.has_consumer
+    ]
     if len(lacking) > 1:
         await _create_consumer(request, lacking, read.consumer)
         await glance_again()
@@ -110,17 +106,17 @@ async def read_group(request: Request) -> Reply:
     identity = (request.broker.names.name, request.session.database, name, read.min_idle_ms, *streams)
     lock = locks.setdefault(identity, trio.StrictFIFOLock())
     is_behind_another = lock.locked()
-    with trio.move_on_after(left_s()) as waiting:
+    with trio.move_on_after(block.left_ms / 1_000) as waiting:
         await acquire(lock)
     if waiting.cancelled_caught:
         return NULL_ARRAY
     try:
         while True:
             if not is_behind_another:  # otherwise entries may have arrived while another read had the lock
-                woken = await _wait(request, sources, left_s() * 1_000)
+                woken = await _wait(block, sources)
                 if by_stream := await _read_all(woken, read):
                     return by_stream
-                if left_s() == 0:
+                if not block.left_ms:
                     return NULL_ARRAY
             is_behind_another = False
             await glance_again()
@@ -139,9 +135,7 @@ async def _create_consumer(request: Request, sources: list[_Source], consumer: b
         await all_of([start(tasks, "create consumer", creation) for creation in creations]).wait()
 
 
-async def _glance(
-    request: Request, keys: list[bytes], group: bytes, read: GroupRead
-) -> list[tuple[TopicView, Glance] | None]:
+async def _glance(request: Request, keys: list[bytes], group: bytes, read: GroupRead) -> list[Seen | None]:
     if read.min_idle_ms is not None:  # a stream without new entries may have some to claim
         return [None] * len(keys)
     return await Keys(request.session).glance(keys, group, read.consumer)
@@ -171,17 +165,10 @@ async def _read_all(sources: list[_Source], read: GroupRead) -> Pairs:
     return by_stream
 
 
-async def _wait(request: Request, sources: list[_Source], timeout_ms: float) -> list[_Source]:
-    """Return the streams that may have entries, or none if it is time to look at all again."""
-    timeout_ms = min(timeout_ms, WAIT_MS_MAX)
-    with Waiter() as waiter:
-        for index, source in enumerate(sources):
-            assert source.idle is not None
-            stream, wakeup = source.idle
-            request.broker.streams.watch(waiter, index, stream, wakeup, for_groups=True)
-            if wakeup.after_ms is not None:
-                timeout_ms = min(timeout_ms, wakeup.after_ms)
-        woken = [sources[index] for index in await waiter.wait(timeout_ms)]
+async def _wait(block: Block, sources: list[_Source]) -> list[_Source]:
+    idle = [source.idle for source in sources if source.idle is not None]
+    assert len(idle) == len(sources), "the read has found nothing"
+    woken = [sources[index] for index in await block.wait(idle)]
     for source in woken:
         source.idle = None
     return woken

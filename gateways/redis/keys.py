@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from cluster.model.rules import CREATED_BY_REDIS
 from gateways.redis.errors import WRONG_TYPE, RedisError
@@ -16,6 +16,11 @@ from plait.wire.mapping.redis_keys import name_of
 
 T = TypeVar("T")
 STREAM_SETTINGS = {"partitions": 1, "retention_ms": None, "attributes": {CREATED_BY_REDIS: True}}
+
+
+class Seen(NamedTuple):
+    stream: TopicView
+    glance: Glance
 
 
 class Keys:
@@ -119,14 +124,14 @@ class Keys:
 
     async def glance(
         self, keys: Sequence[bytes], group: bytes | None = None, consumer: bytes = b""
-    ) -> list[tuple[TopicView, Glance] | None]:
+    ) -> list[Seen | None]:
         """Learn at once which streams have nothing to read. None means that a key must be read."""
         broker = self._session.broker
         if broker.stream_calls.batch is not None:  # the read must follow the batch's earlier commands
             return [None] * len(keys)
         streams = list(map(self.cached, keys))
         glances = iter(await broker.streams.glance(list(filter(None, streams)), group, consumer))
-        return [(stream, glance) if stream and (glance := next(glances)) else None for stream in streams]
+        return [Seen(stream, glance) if stream and (glance := next(glances)) else None for stream in streams]
 
 
 def type_of(state: KeyState | None) -> str:

@@ -8,19 +8,18 @@ from functools import partial
 from msgspec import Struct
 
 from gateways.redis.arguments import integer
+from gateways.redis.blocking import Block, Idle
 from gateways.redis.entry import encode_entries
 from gateways.redis.errors import SYNTAX, RedisError
-from gateways.redis.keys import Keys
+from gateways.redis.keys import Keys, Seen
 from gateways.redis.replies import NULL_ARRAY, Encoded, Pairs, Reply
 from gateways.redis.session import Request, Session
 from gateways.redis.stream_commands import stream_command
 from gateways.redis.stream_ids import parse_id, parse_range_end, parse_range_start
 from gateways.redis.table import Handlers, Sharing
 from node.broker import TopicView
-from node.broker.redis.stream_groups import Wakeup
-from node.broker.redis.streams import ID_MAX, WAIT_MS_MAX, Glance, StreamInfo, StreamPage, Waiter
-from replication.runtime.environment import NS_PER_MS
-from replication.runtime.promise import start
+from node.broker.redis.streams import ID_MAX, WAIT_MS_MAX, StreamInfo, StreamPage
+from replication.runtime.promise import Promise, start
 
 REPLY_BYTES_MAX = 128 << 20
 """Maximum size of a reply. A larger range is an error, and XREAD returns the entries up to this size."""
@@ -111,11 +110,11 @@ class _Cursor(Struct):
     first_id: int
     count: int
     page: StreamPage | None = None
-    idle: tuple[TopicView, Glance] | None = None
+    idle: Idle | None = None
     """Set while the stream is known to have no entry from `first_id` on."""
 
-    def note(self, seen: tuple[TopicView, Glance] | None) -> None:
-        self.idle = seen if seen is not None and seen[1].last_id < self.first_id else None
+    def note(self, seen: Seen | None) -> None:
+        self.idle = Idle.since(seen) if seen is not None and seen.glance.last_id < self.first_id else None
 
 
 class _LastRead:
@@ -154,7 +153,7 @@ async def xread(request: Request) -> Reply:
     cursors = []
     for key, after, seen in zip(keys, ids, glances, strict=True):
         if after == b"$" and seen is not None:
-            cursor = _Cursor(key, seen[1].last_id + 1, count)
+            cursor = _Cursor(key, seen.glance.last_id + 1, count)
         else:
             cursor = await _open_cursor(reader, key, after, count)
         if may_block and after == b"$":
@@ -166,26 +165,19 @@ async def xread(request: Request) -> Reply:
     reply = await _read_all(request, reader, cursors)
     if may_block:
         request.waits = not reply
-        reply = reply or await _block(request, reader, cursors, block_ms or math.inf)
+        reply = reply or await _block(request, reader, cursors, Block(request, block_ms or 0, for_groups=False))
         last_read.save([cursor for cursor, after in zip(cursors, ids, strict=True) if after == b"$"])
     return reply or NULL_ARRAY
 
 
-async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], block_ms: float) -> Pairs:
-    session = request.session
-    clock = session.env.clock
-    deadline_ms = clock.monotonic_ns() / NS_PER_MS + block_ms
-    while (left_ms := deadline_ms - clock.monotonic_ns() / NS_PER_MS) > 0:
-        with Waiter() as waiter:
-            for index, cursor in enumerate(cursors):
-                if cursor.idle is None:
-                    waiter.poll(start(session.node.tasks, "xread", _poll(reader, cursor), cancellable=True), index)
-                else:
-                    stream, glance = cursor.idle
-                    wakeup = Wakeup(glance.end_offset, glance.version, after_ms=None)
-                    request.broker.streams.watch(waiter, index, stream, wakeup, for_groups=False)
-            woken = [cursors[index] for index in await waiter.wait(min(left_ms, WAIT_MS_MAX))]
-        if not woken and left_ms <= WAIT_MS_MAX:
+async def _block(request: Request, reader: _Reader, cursors: list[_Cursor], block: Block) -> Pairs:
+    def start_poll(cursor: _Cursor) -> Promise[None]:
+        return start(request.session.node.tasks, "xread", _poll(reader, cursor), cancellable=True)
+
+    while block.left_ms:
+        indexes = await block.wait([cursor.idle or partial(start_poll, cursor) for cursor in cursors])
+        woken = [cursors[index] for index in indexes]
+        if not woken and not block.left_ms:
             break
         for cursor in woken:
             await _look(reader, cursor)

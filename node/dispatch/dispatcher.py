@@ -424,10 +424,13 @@ class Dispatcher:
             and (ranges := pool.selector.choose_requeued(consumer.consumer_id, *items[0]))
         ):
             ((first, last),) = ranges
-            reservation = Reservation(consumer, ranges, last - first + 1)
-            consumer.reserved += reservation.records
-            reservations.append(reservation)
-            self._in_flight[reservation] = None
+            reservations.append(self._reserve(consumer, ranges, last - first + 1))
+
+    def _reserve(self, consumer: Consumer, ranges: list[Range], records: int) -> Reservation:
+        reservation = Reservation(consumer, ranges, records)
+        consumer.reserved += records
+        self._in_flight[reservation] = None
+        return reservation
 
     def _note_waiting_records(self, consumers: Iterable[Consumer]) -> None:
         for consumer in consumers:
@@ -665,10 +668,7 @@ class Dispatcher:
                 left -= records
                 available -= records
                 self._room -= records
-                consumer.reserved += records
-                reservation = Reservation(consumer, ranges, records)
-                reservations.append(reservation)
-                self._in_flight[reservation] = None
+                reservations.append(self._reserve(consumer, ranges, records))
                 has_reserved = True
             if not has_reserved:  # nothing could be selected, as when the records or the work budget have run out
                 break

@@ -78,9 +78,8 @@ from replication.machine.time_slice import TimeSlice
 from replication.peers.join import Join
 from replication.peers.peers import Peers
 from replication.runtime.actor import ActorScheduler
-from replication.runtime.environment import Environment
+from replication.runtime.environment import Environment, Tasks
 from replication.runtime.promise import Promise, rejected, resolved, spawn
-from replication.runtime.task_pool import TaskPool
 
 _logger = structlog.get_logger("plait.node")
 
@@ -98,6 +97,7 @@ class Metadata:
     def __init__(
         self,
         scheduler: ActorScheduler,
+        tasks: Tasks,
         environment: Environment,
         node_id: int,
         bootstrap: Bootstrap | None,
@@ -134,7 +134,7 @@ class Metadata:
         """Called when the Raft role of the local catalogue replica changes."""
         self._bootstrap = bootstrap
         self._clock = environment.clock
-        self._tasks = TaskPool(scheduler, environment.tasks)
+        self._tasks = tasks
         self._peers = peers
         self._rpc = CatalogueRpc(
             peers,

@@ -10,8 +10,8 @@ from typing import Any
 
 import cbor2
 
-from plait.wire.errors import InternalError, PlaitError, from_wire
-from replication.peers.channels import ReceivedResponse, Response
+from plait.wire.errors import from_wire
+from replication.peers.channels import ReceivedResponse, Response, error_fields
 from replication.runtime.environment import Buffer
 from replication.runtime.promise import Promise, all_of
 
@@ -60,6 +60,4 @@ def _row(response: Promise[Response]) -> tuple[object, list[Any], bytes]:
     if error is None:
         head, payload = response.result()
         return None, head, b"".join(payload)
-    if not isinstance(error, PlaitError):
-        error = InternalError("internal error on the remote node; its log has the details")
-    return (error.code, error.message, error.details), [], b""
+    return error_fields(error), [], b""

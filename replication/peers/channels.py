@@ -446,16 +446,19 @@ class Channels:
         self._queue(outgoing)
 
     def _send_error(self, request_id: int, error: Exception) -> None:
-        if not isinstance(error, PlaitError):
-            error = InternalError("internal error on the remote node; its log has the details")
         self._served_bytes -= self._serving.pop(request_id, 0)
-        details = {}
-        try:
-            encode_plain(error.details)  # only tests that they can be encoded
-            details = error.details
-        except (TypeError, ValueError):
-            pass  # the message carries the same information
-        self._queue(_Outgoing([FAILED, request_id, error.code, error.message, details], FAILED, ()))
+        self._queue(_Outgoing([FAILED, request_id, *error_fields(error)], FAILED, ()))
+
+
+def error_fields(error: Exception) -> tuple[str, str, dict[str, Any]]:
+    """Return the code, message and details with which a peer learns of an error."""
+    if not isinstance(error, PlaitError):
+        error = InternalError("internal error on the remote node; its log has the details")
+    try:
+        encode_plain(error.details)  # only tests that they can be encoded
+    except (TypeError, ValueError):
+        return error.code, error.message, {}  # the message carries the same information
+    return error.code, error.message, error.details
 
 
 def _encode_head(head: list[Any]) -> bytes:

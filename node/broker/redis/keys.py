@@ -29,6 +29,7 @@ from node.broker.admin.topics import TopicAdmin
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.metadata.visibility import CatalogueVisibility
 from node.routing.failover import through_failover
+from node.structures.keyed_waits import KeyedWaits
 from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError
 from replication.runtime.promise import Promise
 
@@ -68,7 +69,7 @@ class KeyService(BrokerService):
         self._topics: list[Topic] | None = None  # the cache of `topics_from`
         self.changes = 0
         """How often the local catalogue has changed."""
-        self._awaited: dict[str, dict[Promise[None], None]] = {}  # by name, ordered sets
+        self._waits: KeyedWaits[str] = KeyedWaits()  # by name
         self.reconcile(None)
 
     def reconcile(self, result: Result | None) -> None:
@@ -86,7 +87,7 @@ class KeyService(BrokerService):
             deadline_ms = self._table.deadlines.get(result.command.names[0], inf)
             self._next_expiry_ms = min(self._next_expiry_ms, deadline_ms)
         self.changes += 1
-        if self._awaited:
+        if self._waits.by_key:
             self._wake(None if result is None else result.command)
         if self._table.deadlines and not self._has_expiry_task:
             self._has_expiry_task = True
@@ -94,25 +95,15 @@ class KeyService(BrokerService):
 
     def _wake(self, command: object) -> None:
         if isinstance(command, CreateTopic):
-            names = [command.name]
+            self._waits.wake([command.name])
         elif isinstance(command, ChangeKeys):
-            names = list(command.names)
-        else:
-            names = [] if isinstance(command, DeleteTopic | ExpireKeys) else list(self._awaited)
-        for name in names:
-            for change in self._awaited.get(name, ()):
-                change.resolve(None)
+            self._waits.wake(command.names)
+        elif not isinstance(command, DeleteTopic | ExpireKeys):
+            self._waits.wake(self._waits.by_key)
 
     async def wait_for_change(self, name: str) -> None:
         """Wait until the local catalogue has applied a command that may have created a topic of this name."""
-        change: Promise[None] = Promise()
-        self._awaited.setdefault(name, {})[change] = None
-        try:
-            await change.wait()
-        finally:
-            del self._awaited[name][change]
-            if not self._awaited[name]:
-                del self._awaited[name]
+        await self._waits.wait(name)
 
     def peek(self, name: str) -> KeyState | None:
         """Look up a topic or queue in the local catalogue, which may be behind.

@@ -17,7 +17,6 @@ from node.state.machine import PartitionState
 from node.state.redis.stream import StreamState
 from node.structures.ranges import Range, normalize
 from plait.wire.errors import Overloaded, PlaitError
-from replication.runtime.actor import ActorScheduler
 from replication.runtime.environment import Tasks
 from replication.runtime.promise import Promise
 
@@ -39,7 +38,6 @@ class StreamReplica(Protocol):
     """The parts of `Partition` that `StreamReader` uses."""
 
     name: str
-    scheduler: ActorScheduler
     state: PartitionState
     fetches: FetchHandler
     failure: PlaitError | None

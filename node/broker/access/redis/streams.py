@@ -99,7 +99,7 @@ class SessionStreams(_StreamService):
             if group_name is None:
                 guard.key("read", stream.name)
             else:
-                guard.consumed_group_key(group_name, guard.changed_stream_key("read", stream.name))
+                _key_for_group_read(guard, stream.name, group_name)
         groups = [stream.groups[0] for stream in streams]
         return await self._broker.streams.glance(groups, GlanceRpc(group, consumer))
 
@@ -144,11 +144,10 @@ class SessionStreamGroups(_StreamService):
             if request.READ_ONLY:
                 guard.inspected_group_key(group_name)
                 return guard.key("read", name)
+            if not isinstance(request, GroupCommandRpc):
+                return _key_for_group_read(guard, name, group_name)
             stream_key = guard.changed_stream_key("read", name)
-            if not isinstance(request, GroupCommandRpc):  # XREADGROUP
-                guard.consumed_group_key(group_name, stream_key)
-            else:
-                guard.moved_group_key(group_name, stream_key)
+            guard.moved_group_key(group_name, stream_key)
             return stream_key
 
         count = partial(_count_consumed, self._meter, self._guard.names.qualify(name))
@@ -193,6 +192,13 @@ class SessionStreamAdmin(_StreamService):
 
     def describe_idempotence(self, name: str) -> Promise[IdempotenceInfo]:
         return self._calls.call(self._guard.key("read", name), DescribeIdempotenceRpc())
+
+
+def _key_for_group_read(guard: Guard, name: str, group_name: str) -> str:
+    """Check the rights for XREADGROUP, and return the stream's key."""
+    stream_key = guard.changed_stream_key("read", name)
+    guard.consumed_group_key(group_name, stream_key)
+    return stream_key
 
 
 def _count_consumed(meter: Meter, key: str, entries: Iterable[StreamEntry]) -> None:
