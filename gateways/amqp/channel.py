@@ -21,6 +21,7 @@ from gateways.amqp.parser import Command, Publish
 from gateways.amqp.scope import Scope
 from gateways.amqp.session import Session
 from replication.runtime.promise import Promise, all_of
+from replication.runtime.task_pool import scope_for_work
 
 Handlers = Mapping[type[Any], Callable[["Channel", Any], Awaitable[None] | None]]
 
@@ -165,8 +166,7 @@ class Channel(Scope):
             self.session.hold(size_bytes)
         elif (work := self._start(command)) is not None:
             self._backlog = deque()
-            self._running = trio.CancelScope()
-            self.session.node.tasks.spawn("amqp channel", self._run, self._running, command, work)
+            self.session.node.tasks.spawn("amqp channel", self._run, command, work)
 
     def drain(self) -> Promise[None]:
         """Return a promise that resolves when the commands received so far have taken effect or failed."""
@@ -252,19 +252,26 @@ class Channel(Scope):
     def _is_overdue(self) -> bool:
         return self._overdue is not None and not self._overdue.done
 
-    async def _run(self, scope: trio.CancelScope, command: Command, work: Awaitable[None] | None) -> None:
-        with scope:
-            while work is not None:
-                try:
-                    await work
-                except Exception as error:  # `explain` logs a bug, which closes only this connection
-                    self._fail_command(error, command)
-                work = None
-                with self.session.env.turn:
-                    while work is None and self._backlog:
-                        command, size_bytes = self._backlog.popleft()
-                        work = self._start(command)
-                        self.session.unhold(size_bytes)
+    async def _run(self, command: Command, work: Awaitable[None] | None) -> None:
+        try:
+            with scope_for_work() as self._running:
+                if self.closed:
+                    self._running.cancel()
+                while work is not None:
+                    try:
+                        await work
+                    except Exception as error:  # `explain` logs a bug, which closes only this connection
+                        self._fail_command(error, command)
+                    work = None
+                    with self.session.env.turn:
+                        while work is None and self._backlog:
+                            command, size_bytes = self._backlog.popleft()
+                            work = self._start(command)
+                            self.session.unhold(size_bytes)
+        finally:
+            self._on_idle()
+
+    def _on_idle(self) -> None:
         self._backlog = self._running = None
         if self._states and self.closed:  # a handler that was about to finish used the closed channel
             for state in self._states.values():

@@ -7,11 +7,10 @@ from types import CoroutineType
 from typing import Any, Generic, TypeVar
 
 import structlog
-import trio
 
 from plait.wire.errors import InternalError, PlaitError
 from replication.runtime.environment import Tasks
-from replication.runtime.task_pool import Sleep, rest_of, run_until_wait
+from replication.runtime.task_pool import Sleep, rest_of, run_until_wait, scope_for_work
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -253,6 +252,6 @@ async def _complete_unless_abandoned(promise: Promise[T], work: Awaitable[T]) ->
         if isinstance(work, CoroutineType):
             work.close()
         return
-    with trio.CancelScope() as scope:
+    with scope_for_work() as scope:
         promise.when_abandoned(scope.cancel)
         await complete(promise, work)

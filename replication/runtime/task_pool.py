@@ -13,9 +13,10 @@ import sys
 import types
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, NamedTuple, TypeVar
 
-from trio import Lock, StrictFIFOLock
+from trio import CancelScope, Lock, StrictFIFOLock
 from trio.lowlevel import (
     Abort,
     Task,
@@ -38,6 +39,9 @@ CAN_TAKE_STEPS = (
     and hasattr(Task, "_attempt_delivery_of_any_pending_cancel")
 )
 _POOL_OF: dict[Task, TaskPool] = {}
+_SCOPE_OF: dict[Task, CancelScope] = {}
+_STEPPED: list[Task] = []
+"""The tasks that are in `_take_step`."""
 _LENT: set[Task] = set()
 """The tasks that are in `run_until_wait`."""
 
@@ -57,9 +61,11 @@ def _take_step(task: Any) -> None:
     outer = _TRIO_STATE.task
     _TRIO_STATE.task = task
     task._abort_func = None
+    _STEPPED.append(task)
     try:
         wait = task.context.run(task.coro.send, _NO_RESULT)
     finally:
+        _STEPPED.pop()
         _TRIO_STATE.task = outer
     task._abort_func = getattr(wait, "abort_func", None)
     if task._abort_func is None:  # a checkpoint
@@ -83,7 +89,9 @@ class Sleep:
         if task in _LENT:
             return _pause(waker)
         self._task = task
-        return wait_task_rescheduled(self._on_cancelled)  # noqa: ASYNC105
+        if task in _STEPPED:
+            return _sleep(self)
+        return wait_task_rescheduled(self.abort_func)  # noqa: ASYNC105
 
     def wake(self, _: object = None) -> None:
         """Let the task continue, after the calling code."""
@@ -109,7 +117,7 @@ class Sleep:
         else:
             reschedule(task)
 
-    def _on_cancelled(self, _: object) -> Abort:
+    def abort_func(self, _: object) -> Abort:
         task = self._task
         self._task = None
         if task is not None and self._is_woken:  # it gets its result, even if the node has stopped its pool
@@ -121,6 +129,11 @@ class Sleep:
 @types.coroutine
 def _pause(waker: object) -> Generator[object, None, None]:
     yield waker
+
+
+@types.coroutine
+def _sleep(sleep: Sleep) -> Generator[Sleep, Any, None]:
+    (yield sleep).unwrap()
 
 
 def run_until_wait(coroutine: Coroutine[Any, Any, object]) -> object:
@@ -148,6 +161,15 @@ async def acquire(lock: Lock | StrictFIFOLock) -> None:
         await lock.acquire()
     else:
         lock.acquire_nowait()
+
+
+def scope_for_work() -> AbstractContextManager[CancelScope]:
+    """Return a cancel scope to enclose all of a spawned function. It must not be cancelled after that has ended.
+
+    A pooled task keeps its scope until it is cancelled, because a new one costs a twentieth of a small request.
+    """
+    scope = _SCOPE_OF.get(current_task())
+    return CancelScope() if scope is None else nullcontext(scope)
 
 
 class _Work(NamedTuple):
@@ -192,16 +214,21 @@ class TaskPool(Actor):
         _POOL_OF[task] = self
         try:
             while True:
-                if self._unstarted:
-                    task.name, run, args = self._unstarted.popleft()
-                    await run(*args)
-                    del run, args  # an idle task must not keep a request alive
-                elif len(self._idle) < IDLE_TASKS_MAX:
-                    task.name = "idle"
-                    self._idle.append(Sleep())
-                    await self._idle[-1].wait()
-                else:
-                    return
+                with CancelScope() as scope:
+                    _SCOPE_OF[task] = scope
+                    while not scope.cancel_called:
+                        if self._unstarted:
+                            task.name, run, args = self._unstarted.popleft()
+                            try:
+                                await run(*args)
+                            finally:
+                                del run, args  # an idle task must not keep a request alive
+                        elif len(self._idle) < IDLE_TASKS_MAX:
+                            task.name = "idle"
+                            self._idle.append(Sleep())
+                            await self._idle[-1].wait()
+                        else:
+                            return
         finally:
-            del _POOL_OF[task]
+            del _POOL_OF[task], _SCOPE_OF[task]
             await cancel_shielded_checkpoint()  # only trio can end a task

@@ -25,6 +25,7 @@ from node.rpc.redis.streams import StreamChangeRpc, StreamRpc
 from node.state.commands.redis.stream_groups import Operation, list_pending, summarize_pending
 from node.state.redis.stream_groups import lag
 from plait.wire.errors import Unavailable
+from replication.runtime.promise import Promise
 
 LOAD_BYTES = 4 << 20
 """The size after which a response takes no more entries."""
@@ -49,13 +50,22 @@ class GroupCommandRpc(StreamChangeRpc[Any]):
         """Whether this is XGROUP CREATE or SETID with `$`, which is sent as None in place of the ID."""
         return self.operation in (Operation.CREATE, Operation.SET_ID) and self.arguments[0] is None
 
+    def serve(self, partition: Partition, promise: Promise[Any]) -> None:
+        if self._moves_to_end or partition.failure is not None:
+            super().serve(partition, promise)
+        else:  # it needs no task
+            self._propose(partition, self.arguments).then(promise.complete_from)
+
     async def run(self, partition: Partition) -> Any:
         state = partition.state
         arguments = self.arguments
         if self._moves_to_end and state.last_stable_offset < state.next_offset:
             # A transaction is open. Move only to the last ID before its entries, or the group would skip them.
             arguments = [await partition.stream.stable_id(), *arguments[1:]]
-        version = state.stream_groups.version
+        return await self._propose(partition, arguments).wait()
+
+    def _propose(self, partition: Partition, arguments: list[Any]) -> Promise[Any]:
+        version = partition.state.stream_groups.version
 
         def wake_readers(_: object) -> None:
             if partition.state.stream_groups.version != version:
@@ -63,7 +73,7 @@ class GroupCommandRpc(StreamChangeRpc[Any]):
 
         proposed = partition.group_reads.propose(self.request, self.operation, self.group, arguments)
         proposed.then(wake_readers)
-        return await proposed.wait()
+        return proposed
 
 
 @rpc(226, CBOR, traffic=True)

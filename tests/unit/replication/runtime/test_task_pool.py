@@ -221,3 +221,23 @@ def test_random_programs_run_as_in_trio_s_own_tasks(seed):
         trio.run(traces, kind, clock=trio.testing.MockClock(autojump_threshold=0)) for kind in ("pool", "plain")
     )
     assert pooled == plain
+
+
+@pytest.mark.parametrize("is_abandoned_in_time", [True, False])
+async def test_abandoning_work_does_not_cancel_the_next_on_its_task(any_trio, is_abandoned_in_time):
+    async with running() as node:
+        first = start(node.pool, "first", wait_for(awaited := Promise(), steps := []), cancellable=True)
+        await wait_all_tasks_blocked()
+        if is_abandoned_in_time:
+            first.abandon()
+        awaited.resolve(1)
+        await wait_all_tasks_blocked()
+        assert steps == ["waiting", "ended"]
+        assert first.done != is_abandoned_in_time
+        second = start(node.pool, "second", wait_for(awaited := Promise(), []), cancellable=True)
+        await wait_all_tasks_blocked()
+        first.abandon()
+        await wait_all_tasks_blocked()
+        awaited.resolve(2)
+        with trio.fail_after(5):
+            assert await second.wait() == 2
