@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple
 
+from plait.client.messages.leases import Settlement
 from plait.client.messages.types import Leased, Message, Received
 from plait.client.messages.values import JSON
 from plait.client.runtime.durations import Duration
@@ -73,17 +74,20 @@ class HandlerMessage(Leased):
         self.lease.tracker.report_progress(self.lease, self.offset, report)
 
     async def settle(self, action: str, outcome: bytes, delay_s: float = 0, error: str = "") -> None:
-        """Ack, return or reject the message on the worker's behalf. A job's `outcome` is stored with that."""
-        if self._settled is not False:
-            await self._settle(action)
-            return
+        """Return or reject the message on the worker's behalf. A job's `outcome` is stored with that."""
+        if outcome and self._settled is False:
+            self.lease.tracker.check_usable()
+            delay_ms = round(delay_s * 1000)
+            self._settled = self.lease.tracker.settle(self.lease, self.offset, action, delay_ms, error, outcome)
+        await self._settle(action, delay_s, error=error)
+
+    def start_ack(self, outcome: bytes) -> Settlement | None:
+        """Acknowledge on the worker's behalf, unless the handler has settled. Return what there is to wait for."""
         tracker = self.lease.tracker
         tracker.check_usable()
-        offset = self.offset
-        delay_ms = round(delay_s * 1000)
-        can_wait = action == "ack"  # its slot is free already
-        self._settled = tracker.settle(self.lease, offset, action, delay_ms, error, outcome, can_wait)
-        await self._settled.confirmed(offset)
+        if self._settled is False:
+            self._settled = tracker.settle(self.lease, self.offset, "ack", outcome=outcome, can_wait=True)
+        return None if self._settled is True else self._settled
 
     def read_only(self) -> Received:
         return Received(self._record, self.partition, self.lease.tracker.namespace)

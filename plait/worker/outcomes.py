@@ -18,7 +18,7 @@ import anyio
 
 from plait.client.messages.types import Leased
 from plait.client.queues.replies import error_reply
-from plait.wire.errors import BadRequest, PlaitError, RecordTooLarge
+from plait.wire.errors import BadRequest, LeaseLost, PlaitError, RecordTooLarge
 from plait.wire.headers.dead_letters import shorten_error
 from plait.wire.jobs import NOT_STARTED_MS
 from plait.worker import job_records
@@ -76,6 +76,12 @@ class Outcomes:
     def describe(self, message: Leased) -> str:
         return f"message {message.partition}:{message.offset} of {self.source}"
 
+    def warn_unsettled(self, message: Leased, error: PlaitError) -> None:
+        if isinstance(error, LeaseLost):
+            logger.warning("The lease of %s was lost, so it may be handled again", self.describe(message))
+        else:
+            logger.warning("Cannot settle %s, so it may be handled again: %s", self.describe(message), error)
+
     async def is_exhausted(self, run: Run) -> bool:
         if run.number > self.max_attempts:
             await self._read_limit()
@@ -110,7 +116,7 @@ class Outcomes:
                 await self.client._replies.reply(run.message, reply_of(result))
             except (TypeError, ValueError, RecordTooLarge) as error:
                 return await self.on_failure(run, Reject(f"cannot send the result as a reply: {error}"))
-        await run.message.settle("ack", record)
+        run.ack = run.message.start_ack(record)
         return "done"
 
     def _is_job(self, run: Run) -> bool:

@@ -6,6 +6,9 @@ import time
 from functools import cache, partial
 from typing import Any
 
+from plait.client.messages.leases import Settlement
+from plait.wire.errors import PlaitError
+from plait.worker.acks import Acks
 from plait.worker.attempt import Attempt, TimeLimitExceeded
 from plait.worker.executors import Executor, Job
 from plait.worker.failures import cause_of, free_variables, is_interruption
@@ -38,6 +41,7 @@ class Processor:
         self._runs_on_loop = plan.handler.wraps_async and not plan.is_pooled
         self._middleware = middleware
         self._executor = executor
+        self._acks = Acks(self._confirm)
         self._metrics_of = cache(partial(HandlerMetrics, source=self._source_name)) if has_prometheus() else None
         if self._metrics_of is not None and self._task_name is None and registration.function is not unknown_task:
             self._metrics_of(self.name)  # so that its series start at 0
@@ -53,8 +57,26 @@ class Processor:
             else:
                 outcome = await (self.outcomes.on_exhausted(run) if run.is_exhausted else self._attempt(run))
         finally:
-            if self._metrics_of is not None:
-                self._metrics_of(run.name).count(outcome, run.waited_s)
+            if run.ack is None:
+                self._count(run, outcome)
+        if run.ack is not None and run.crashes:  # if it runs alone, it must not be blamed for the next job's crash
+            await self._confirm(run, run.ack)
+        elif run.ack is not None:
+            self._acks.confirm_later(run, run.ack)
+
+    async def _confirm(self, run: Run, ack: Settlement) -> None:
+        outcome: Outcome = "interrupted"
+        try:
+            await ack.confirmed(run.message.offset)
+            outcome = "done"
+        except PlaitError as error:
+            self.outcomes.warn_unsettled(run.message, error)
+        finally:
+            self._count(run, outcome)
+
+    def _count(self, run: Run, outcome: Outcome) -> None:
+        if self._metrics_of is not None:
+            self._metrics_of(run.name).count(outcome, run.waited_s)
 
     async def _attempt(self, run: Run) -> Outcome:
         attempt = Attempt(run.name, self._source_name, run.message.read_only(), run.number)

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from plait.client.client import Client
+from plait.client.messages.leases import Settlement
 from plait.client.queues.consumer import Consumer
 from plait.worker.calls import Call
 from plait.worker.hooks import Hook
@@ -40,6 +41,8 @@ class Run:
     waited_s: float | None = None
     """From when the message was due until its first attempt began."""
     progress: ProgressThrottle | None = None
+    ack: Settlement | None = None
+    """Set once the handler has succeeded. The broker has yet to confirm it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -126,8 +126,8 @@ class Runner:
 
     async def _next(self, consumer: Consumer) -> HandlerMessage:
         """Return the next message, skipping requests that expired in the prefetch buffer."""
-        while ready := consumer.take_ready(1):
-            message = HandlerMessage(ready[0])
+        while ready := consumer._poll():
+            message = HandlerMessage(ready)
             if self._outcomes.time_left_s(message) > 0 or message.offset == self._released:
                 return message
             # The broker's clock decides. If it delivers the request again, the request has not expired.
@@ -144,14 +144,10 @@ class Runner:
         message = run.message
         try:
             await self._run_once_here(run)
-        except LeaseLost:
-            logger.warning(
-                "The lease of %s was lost, so it may be handled again", self._outcomes.describe(message)
-            )
+        except LeaseLost as error:
+            self._outcomes.warn_unsettled(message, error)
         except PlaitError as error:
-            logger.warning(
-                "Cannot settle %s, so it may be handled again: %s", self._outcomes.describe(message), error
-            )
+            self._outcomes.warn_unsettled(message, error)
             if run.is_attempted:
                 message.nack_soon(self._outcomes.backoff_s)
             else:

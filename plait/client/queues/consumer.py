@@ -1089,10 +1089,10 @@ class Consumer:
 
     def take_ready(self, limit: int) -> list[Leased]:
         """Return up to `limit` prefetched messages without waiting."""
-        if self._attachment is None or self._stopped:
-            return []
-        prefetched = iter(self._attachment.poll, None)  # calls `poll` until it returns None
-        return list(islice(prefetched, limit))
+        return list(islice(iter(self._poll, None), limit))
+
+    def _poll(self) -> Leased | None:
+        return None if self._attachment is None or self._stopped else self._attachment.poll()
 
     def __aiter__(self) -> Consumer:
         return self
