@@ -36,7 +36,7 @@ def redis_xrange(cluster):
         yield repeat(10, partial(client.xrange, "redis-xrange", middle, count=100))
 
 
-@request_path(calls_max=1080)
+@request_path(calls_max=1040)
 def redis_xreadgroup_xack(cluster):
     with connect(cluster) as client:
         _fill(client, "redis-group", 200)

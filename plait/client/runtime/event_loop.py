@@ -38,10 +38,11 @@ def new_event() -> Event:
 
 
 def start_asyncio_task(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Start a task. From Python 3.12, it runs up to its first wait within this call, which saves an iteration."""
-    if sys.version_info >= (3, 12):
-        return asyncio.Task(coroutine, loop=asyncio.get_running_loop(), eager_start=True)
-    return asyncio.create_task(coroutine)
+    """Start a task. From Python 3.12, it may run up to its first wait within this call, to save an iteration."""
+    loop = asyncio.get_running_loop()
+    if sys.version_info >= (3, 12) and loop.get_task_factory() is None:  # Sentry isolates tasks in its factory
+        return asyncio.Task(coroutine, loop=loop, eager_start=True)
+    return loop.create_task(coroutine)
 
 
 class EventLoop:
