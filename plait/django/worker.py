@@ -28,7 +28,7 @@ from plait.django.outbox.settings import broker_of_outbox, database_of
 from plait.tasks.link import serving_link
 from plait.wire.errors import PlaitError, SettingInvalid
 from plait.worker.app import Worker
-from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject, as_current
+from plait.worker.attempt import Attempt, NotUnderstood, Postpone, Reject
 from plait.worker.django_connections import with_own_connections
 from plait.worker.handler import awaited, checked
 from plait.worker.job_records import worker_name
@@ -126,11 +126,10 @@ def _run(sender: type[PlaitBackend], result: base.TaskResult[Any], attempt: Atte
 
     context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
-        with as_current(attempt):
-            value = result.task.func(*context, *result.args, **result.kwargs)
-            if isawaitable(value):  # also from an async function behind a sync decorator
-                # Task.call would run it in a thread that is joined at exit, and so outlast the drain timeout.
-                value = asyncio.run(_await_until_stopped(value, attempt))
+        value = result.task.func(*context, *result.args, **result.kwargs)
+        if isawaitable(value):  # also from an async function behind a sync decorator
+            # Task.call would run it in a thread that is joined at exit, and so outlast the drain timeout.
+            value = asyncio.run(_await_until_stopped(value, attempt))
         attempt._check_not_stopped()
         encoded = _set_return_value(result, checked(value))
     except Postpone:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 
 from plait.client.messages.leases import Settlement
@@ -9,20 +10,27 @@ from plait.worker.run import Run
 
 
 class Acks:
-    def __init__(self, confirm: Callable[[Run, Settlement], Awaitable[None]]) -> None:
+    def __init__(
+        self, confirm: Callable[[Run, Settlement], Awaitable[None]], abandon: Callable[[Run], None]
+    ) -> None:
+        """Each run is passed to one of the two. `abandon` gets those that remain after a cancellation."""
         self._confirm = confirm
-        self._runs: dict[Settlement, list[Run]] = {}
+        self._abandon = abandon
+        self._runs: dict[Settlement, deque[Run]] = {}
 
     def confirm_later(self, run: Run, ack: Settlement) -> None:
         if ack in self._runs:
             self._runs[ack].append(run)
         else:
-            self._runs[ack] = [run]
+            self._runs[ack] = deque([run])
             run.tasks.start_soon(self._confirm_all, ack)
 
     async def _confirm_all(self, ack: Settlement) -> None:
+        runs = self._runs[ack]
         try:
-            for run in self._runs[ack]:  # the list grows during the first wait
-                await self._confirm(run, ack)
+            while runs:  # more are added during the first wait
+                await self._confirm(runs.popleft(), ack)
         finally:
             del self._runs[ack]
+            for run in runs:
+                self._abandon(run)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Any, Literal
 
@@ -115,19 +114,15 @@ class Attempt:
 _running: ContextVar[Attempt | None] = ContextVar("_running", default=None)
 
 
-@contextmanager
-def as_current(attempt: Attempt) -> Iterator[None]:
-    token = _running.set(attempt)
-    try:
-        yield
-    finally:
-        _running.reset(token)
+def make_current(attempt: Attempt) -> None:
+    """It stays so until the caller's task ends, or makes another attempt."""
+    _running.set(attempt)
 
 
 def current_attempt() -> Attempt:
-    """Return the attempt of the task that calls this.
+    """Return the attempt of the task or handler that calls this.
 
-    If the task was called directly, as in a test, that is a first attempt that nothing stops or reports on.
+    If that was called directly, as in a test, that is a first attempt that nothing stops or reports on.
     """
     return _running.get() or Attempt("", "", Received(Record(0, 0, None, b""), 0), 1)
 

@@ -23,7 +23,7 @@ from plait import blocking
 from plait.client.messages.types import Received
 from plait.tasks.link import Link, serving_link
 from plait.wire.batch.records import Record
-from plait.worker.attempt import Attempt, Reject
+from plait.worker.attempt import Attempt, Reject, make_current
 from plait.worker.django_connections import uses_django, with_own_connections
 from plait.worker.failures import cause_of, free_variables
 from plait.worker.handler import awaited, checked
@@ -88,6 +88,7 @@ def _attempt(
     attempt = Attempt(work.name, work.source, message, work.number)
     progress = ProgressThrottle(lambda report: pipe.send(Progress(report)), _call_later)
     attempt._on_progress = progress.offer
+    make_current(attempt)
     try:
         call = handler.bind(
             _Inputs(attempt, _PooledMessage(message, _RemoteMessage(pipe), work.deliveries), client)

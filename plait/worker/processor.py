@@ -9,7 +9,7 @@ from typing import Any
 from plait.client.messages.leases import Settlement
 from plait.wire.errors import PlaitError
 from plait.worker.acks import Acks
-from plait.worker.attempt import Attempt, TimeLimitExceeded
+from plait.worker.attempt import Attempt, TimeLimitExceeded, make_current
 from plait.worker.executors import Executor, Job
 from plait.worker.failures import cause_of, free_variables, is_interruption
 from plait.worker.logs import logger
@@ -41,7 +41,7 @@ class Processor:
         self._runs_on_loop = plan.handler.wraps_async and not plan.is_pooled
         self._middleware = middleware
         self._executor = executor
-        self._acks = Acks(self._confirm)
+        self._acks = Acks(self._confirm, partial(self._count, outcome="interrupted"))
         self._metrics_of = cache(partial(HandlerMetrics, source=self._source_name)) if has_prometheus() else None
         if self._metrics_of is not None and self._task_name is None and registration.function is not unknown_task:
             self._metrics_of(self.name)  # so that its series start at 0
@@ -81,6 +81,7 @@ class Processor:
     async def _attempt(self, run: Run) -> Outcome:
         attempt = Attempt(run.name, self._source_name, run.message.read_only(), run.number)
         attempt._on_progress = partial(self._report_progress, run)
+        make_current(attempt)
         stopper = Stopper(attempt, run)
         try:
             result = await self._call(run, attempt, stopper)

@@ -95,6 +95,7 @@ class Service:
         self._relays = [Relay(*plan, client) for plan in registry.relays]
         self._awake_s = time.monotonic()
         self._has_started = False
+        self._running_at_timeout = 0
         self._is_draining = anyio.Event()
         self._failures: list[BaseException] = []
 
@@ -108,14 +109,28 @@ class Service:
                     await self._run_handlers()
             except (Exception, SystemExit) as error:  # raised below, without an exception group around it
                 self._failures.append(error)
+            except BaseExceptionGroup as group:
+                if not group.subgroup(KeyboardInterrupt):
+                    raise
+                self._failures.append(KeyboardInterrupt())
             watcher.cancel_scope.cancel()
-        timeout_s = self._settings.drain_timeout_s
-        if draining.cancelled_caught and self._has_started:
-            logger.warning("Handlers were still running after %g s; their messages were requeued", timeout_s)
-        elif draining.cancelled_caught:
-            logger.warning("A startup hook was abandoned after %g s", timeout_s)
+        if draining.cancelled_caught:
+            self._warn_of_drain_timeout()
         if self._failures:
             raise self._failures[0]
+
+    def _warn_of_drain_timeout(self) -> None:
+        timeout_s = self._settings.drain_timeout_s
+        if not self._has_started:
+            logger.warning("A startup hook was abandoned after %g s", timeout_s)
+        elif self._running_at_timeout:
+            logger.warning("Handlers were still running after %g s; their messages were requeued", timeout_s)
+        else:
+            logger.warning(
+                "Gave up waiting for the broker or a shutdown hook after %g s; no handler was running, but "
+                "messages whose acks were not stored will run again",
+                timeout_s,
+            )
 
     def health(self) -> Health:
         """Safe in any thread."""
@@ -208,16 +223,22 @@ class Service:
     async def _drain_on_stop(self, draining: anyio.CancelScope) -> None:
         while not self._is_stopping() and not self._failures:  # events are not safe in signal handlers
             await self._tick()
-        running = sum(runner.slots.running for runner in self._runners)
-        logger.info("Stopping; waiting for %d running handlers", running)
+        logger.info("Stopping; waiting for %d running handlers", self._running())
         self._is_draining.set()
         for runner in self._runners:
             runner.stop()
         if self._pool is not None:
             self._pool.stop()
-        draining.deadline = anyio.current_time() + self._settings.drain_timeout_s
+        with anyio.move_on_after(self._settings.drain_timeout_s):
+            while True:
+                await self._tick()
+        self._running_at_timeout = self._running()
+        draining.cancel()
         while True:
             await self._tick()
+
+    def _running(self) -> int:
+        return sum(runner.slots.running for runner in self._runners)
 
     async def _tick(self) -> None:
         await anyio.sleep(STOP_POLL_S)

@@ -12,7 +12,7 @@ from plait.tasks.round_trip import encode_as
 from plait.tasks.task import AsyncTask, Task
 from plait.wire.errors import SettingInvalid
 from plait.wire.headers.jobs import TASK_BYTES_MAX
-from plait.worker.attempt import Attempt, NotUnderstood, Reject, as_current
+from plait.worker.attempt import Attempt, NotUnderstood, Reject
 from plait.worker.handler import Inputs, awaited, checked, wraps_async
 from plait.worker.options import JobOptions
 
@@ -92,16 +92,13 @@ class TaskHandler:
 
 
 def _call(attempt: Attempt, call: Callable[[], Any], result_type: Any) -> Any:
-    with as_current(attempt):
-        result = call()
+    result = call()
     finish = _await if inspect.isawaitable(result) else _encoded
     return finish(attempt, result, result_type)
 
 
 async def _await(attempt: Attempt, result: Awaitable[Any], result_type: Any) -> bytes:
-    with as_current(attempt):
-        value = await awaited(result)
-    return _encoded(attempt, value, result_type)
+    return _encoded(attempt, await awaited(result), result_type)
 
 
 def _encoded(attempt: Attempt, result: Any, result_type: Any) -> bytes:

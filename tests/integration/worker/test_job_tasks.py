@@ -7,9 +7,12 @@ import threading
 import time
 
 import anyio
+import prometheus_client
 import pytest
+import trio
 
 import plait
+from plait.client.messages.leases import Settlement
 from plait.worker.job_tasks import open_job_tasks
 from plait.worker.threads import Threads
 from tests.integration.worker.serving import HANG_S, serving, until
@@ -126,3 +129,82 @@ async def test_a_short_call_never_waits_for_a_long_one(client, seed):
     finally:
         gate.set()
         threads.close()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_any_handler_has_a_current_attempt(plait_broker, is_async):
+    matches = []
+
+    def job(attempt: plait.Attempt):
+        matches.append(plait.current_attempt() is attempt)
+
+    async def async_job(attempt: plait.Attempt):
+        await asyncio.sleep(0)
+        job(attempt)
+
+    run_jobs(plait_broker, async_job if is_async else job, lambda: len(matches) == JOBS)
+    assert all(matches)
+
+
+def test_a_cancelled_worker_counts_each_attempt(plait_broker):
+    ran = []
+
+    async def counted_when_cancelled(value: str):
+        ran.append(value)
+
+    async def main():
+        async with plait_broker.connect() as client:
+            await (await client.queue("jobs")).publish_many(["x"] * 5 * JOBS)
+            app = plait.Worker()
+            app.queue("jobs", concurrency=10)(counted_when_cancelled)
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(app.serve, client)
+                await until(lambda: len(ran) > JOBS)
+                tasks.cancel_scope.cancel()
+
+    asyncio.run(main())
+    counts = [
+        sample.value
+        for metric in prometheus_client.REGISTRY.collect()
+        for sample in metric.samples
+        if sample.name == "plait_worker_attempts_total" and sample.labels["handler"] == "counted_when_cancelled"
+    ]
+    assert len(ran) <= sum(counts) <= len(ran) + 10
+
+
+def test_a_keyboard_interrupt_leaves_the_worker_without_a_group(plait_broker):
+    async def job(value: str):
+        raise KeyboardInterrupt
+
+    async def main():
+        async with plait_broker.connect() as client:
+            await (await client.queue("jobs")).publish("x")
+            app = plait.Worker()
+            app.queue("jobs")(job)
+            with pytest.raises(KeyboardInterrupt):
+                await app.serve(client)
+
+    trio.run(main)
+
+
+def test_a_drain_that_waits_only_for_the_broker_blames_no_handler(plait_broker, caplog, monkeypatch):
+    ran = []
+
+    async def never_confirmed(settlement, offset):
+        await anyio.sleep_forever()
+
+    async def job(value: str):
+        ran.append(value)
+
+    async def main():
+        async with plait_broker.connect() as client:
+            await (await client.queue("jobs")).publish("x")
+            app = plait.Worker()
+            app.queue("jobs")(job)
+            async with serving(app, client, drain_timeout_s=0.1):
+                await until(lambda: ran)
+
+    monkeypatch.setattr(Settlement, "confirmed", never_confirmed)
+    asyncio.run(main())
+    assert "no handler was running" in caplog.text
+    assert "Handlers were still running" not in caplog.text
