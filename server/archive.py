@@ -18,7 +18,7 @@ import structlog
 import trio
 from msgspec import convert, msgpack, to_builtins
 
-from node.broker.backup.restores import DescribeArchive, RestoreResult, StartRestore
+from node.broker.backup.restores import DescribeArchive, ListNames, RestoreResult, StartRestore
 from node.monitoring.collector import MetricsCollector
 from node.monitoring.health import STOPPING
 from node.monitoring.metrics import ARCHIVER_BUSY
@@ -36,11 +36,11 @@ from plait.tools.backup.archive.store import Store
 from plait.tools.backup.restore import child as restore_child
 from plait.wire import Buffer
 from plait.wire.backup.operations import Cluster, ReportArchive, decode_operation
-from plait.wire.backup.restores import RestoreJob, RestoreRequest, RestoreSource
+from plait.wire.backup.restores import ArchivedNames, NamesQuery, RestoreJob, RestoreRequest, RestoreSource
 from plait.wire.errors import InUse, PlaitError, Unavailable
 from replication.peers.channels import Response
 from replication.runtime.peer_messages import Message, parse
-from replication.runtime.promise import Promise, resolved
+from replication.runtime.promise import Promise, resolved, spawn
 
 CHANNEL = "archiver"
 """The peer channel on which nodes ask each other for their archive's URL. Only nodes with --archive serve it."""
@@ -191,6 +191,7 @@ class _Restores:
         self._nursery = nursery
         self._source = RestoreSource(settings.url, settings.keep_ms, [])
         self._is_listing = False
+        self._one_listing = trio.CapacityLimiter(1)
 
     def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         """Start a restore, or describe the archive and the recent restores.
@@ -203,11 +204,27 @@ class _Restores:
         if tag == StartRestore.TAG:
             job = self._start(convert(StartRestore.from_head(head).request, RestoreRequest))
             return resolved(RestoreResult(to_builtins(job)).to_response())
+        if tag == ListNames.TAG:
+            query = convert(ListNames.from_head(head).query, NamesQuery)
+            return spawn(self._node.tasks, "archived names", self._list_names(query))
         if tag == DescribeArchive.TAG and not self._is_listing:
             self._is_listing = True
             self._nursery.start_soon(self._find_oldest)
         # DescribeArchive and the only other request, ListRestores, get the same response.
         return resolved(RestoreResult(to_builtins(self._source)).to_response())
+
+    async def _list_names(self, query: NamesQuery) -> Response:
+        """Decodes in a thread with its own event loop, so that a large catalogue does not block this one."""
+
+        def read() -> ArchivedNames:
+            from plait.tools.backup.restore.listing import list_names  # most brokers never need it
+
+            return trio.run(
+                list_names, self._settings.url, self._node.broker.cluster_id, self._settings.key, query
+            )
+
+        names = await trio.to_thread.run_sync(read, abandon_on_cancel=True, limiter=self._one_listing)
+        return RestoreResult(to_builtins(names)).to_response()
 
     def _start(self, request: RestoreRequest) -> RestoreJob:
         """Start a restore. While one is running, the same request gets that job, and any other raises InUse."""

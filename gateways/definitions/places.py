@@ -70,6 +70,8 @@ class Note(NamedTuple):
 
     place: Place
     message: str
+    other_keys: tuple[str, ...] = ()
+    """The queues that a note on dead letters names."""
 
 
 class Names:

@@ -1,4 +1,4 @@
-"""Reads the values that a definitions file gives as text: durations, sizes, and quoted numbers and booleans.
+"""Reads the values that a file or a form gives as text: durations, sizes, and quoted numbers and booleans.
 
 Templates quote everything, so `partitions: "2"` must mean 2. A name, such as `dead_letter: "2"`, stays text.
 """
@@ -35,6 +35,7 @@ _NOT_TEXT = {
     "redis",
 }
 """The settings, policy keys, AMQP arguments and quotas whose values are numbers or booleans."""
+_POLICY_DURATIONS = {name for name, key in KEYS.items() if key.values.schema.get("x-unit") == "milliseconds"}
 
 
 def unquoted(values: dict[str, Any]) -> dict[str, Any]:
@@ -48,13 +49,17 @@ def unquoted(values: dict[str, Any]) -> dict[str, Any]:
 
 
 def with_units(values: dict[str, Any]) -> dict[str, Any]:
-    """Like `unquoted`, and parse the durations and sizes, such as 7d or 1GiB. Raises BadRequest."""
-    parsed = unquoted(values)
+    return parse_units(unquoted(values))
+
+
+def parse_units(values: dict[str, Any]) -> dict[str, Any]:
+    """Parse the durations and sizes, such as 7d or 1GiB. Raises BadRequest."""
+    parsed = dict(values)
     for name, value in parsed.items():
         try:
             if isinstance(value, str) and "bytes" in name:
                 parsed[name] = parse_size(value)
-            elif isinstance(value, str) and name.endswith("_ms"):
+            elif isinstance(value, str) and (name.endswith("_ms") or name in _POLICY_DURATIONS):
                 parsed[name] = parse_duration_ms(value)
         except ValueError as error:
             raise BadRequest(f"{name} is {value!r:.60}: {error}") from None

@@ -9,6 +9,7 @@ from cluster.admission.limit_log import LimitLog
 from node.broker.admin.cluster import ClusterAdmin
 from node.broker.admin.declared_queues import DeclaredQueues
 from node.broker.admin.definitions import DefinitionAdmin
+from node.broker.admin.losses import Losses
 from node.broker.admin.policies import PolicyAdmin
 from node.broker.admin.previews import Previews
 from node.broker.admin.purge_and_redrive import QueueAdmin
@@ -121,6 +122,7 @@ class Broker:
         self.vhosts = VhostAdmin(context, visibility, self.declared, self.overview, self.strings.clear_namespace)
         self.permissions = PermissionAdmin(context, self.vhosts)
         self.previews = Previews(context)
+        self.losses = Losses(context, self.previews)
         self.definitions = DefinitionAdmin(context, visibility)
         self.admin.is_redis_string = self.strings.would_be_replaced
         self.backup = BackupEntries(context, self.keys, self.strings)

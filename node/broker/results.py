@@ -11,7 +11,8 @@ from typing import Any
 
 from msgspec import UNSET, Struct, UnsetType
 
-from node.comparison.report import ComparisonStatus
+from node.advice import Advice
+from node.comparison.results import ComparisonStatus
 from node.monitoring.setup import SetupProblem
 from node.raft_groups.leader_moves import LeaderMove
 from node.state.redrive import TaskRecord
@@ -197,6 +198,10 @@ class NodeStatus(Struct, frozen=True):
     """Set for a draining or leaving host, even if it did not respond: its replicas that move, or are about to."""
     replicas_kept: int | UnsetType = UNSET
     """Set likewise: its replicas that no other host can take now, without that of the catalogue."""
+    needed_by_partitions: int | UnsetType = UNSET
+    """Set if there are any: the partitions that would lose their majority if this host stopped now."""
+    is_needed_by_cluster: bool | UnsetType = UNSET
+    """Set if the catalogue would."""
 
 
 class UnhealthyPartition(Struct, frozen=True):
@@ -276,6 +281,8 @@ class ClusterStatus(Struct, frozen=True):
     setup_problem_count: int = 0
     pure_python_nodes: Sequence[int] = ()
     """The hosts that run the slower build, without compiled modules."""
+    advice: list[Advice] = []
+    """What to do now. `comparison` has its own."""
 
 
 class GroupSummary(Struct, frozen=True):

@@ -17,7 +17,8 @@ from cluster.catalogue.machine import METADATA_GROUP
 from cluster.model.comparison_commands import KeepReplica, RequestComparison
 from cluster.model.features import FLOOR
 from node.comparison.hashes import ReplicaHashes
-from node.comparison.report import LISTED_MAX, ComparisonProgress, describe_comparisons
+from node.comparison.report import LISTED_MAX, describe_comparisons
+from node.comparison.results import ComparisonProgress
 from node.comparison.sweep import Sweep
 from node.metadata.service import Metadata
 from node.raft_groups.leader_moves import MoveLeader

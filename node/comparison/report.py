@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Literal
-
-from msgspec import Struct
+from msgspec.structs import replace
 
 from cluster.catalogue.comparisons import Mismatch
 from cluster.catalogue.machine import Catalogue
+from node.comparison.advice import advise_on_replicas
+from node.comparison.results import (
+    ComparisonStatus,
+    KeptCopy,
+    LastComparison,
+    MismatchState,
+    MismatchStatus,
+    UnknownGroup,
+)
 from node.raft_groups.outages import partition_name
 from plait.config.data_directory import SHARDS_FOLDER
 from replication.storage.diverged import files_pattern
@@ -17,77 +24,6 @@ LISTED_MAX = 20
 REPAIRED_LISTED_MS = 7 * 86_400_000
 """How long a repaired mismatch is listed."""
 
-MismatchState = Literal["no majority", "rebuilding", "repaired"]
-
-
-class KeptCopy(Struct, frozen=True):
-    node: int
-    """The id of the host."""
-    files: str
-    """A pattern, relative to its data directory."""
-
-
-class MismatchStatus(Struct, frozen=True):
-    partition: str
-    """Such as "jobs/0", or "catalogue"."""
-    group: int
-    state: MismatchState
-    index: int
-    sides: list[list[int]]
-    """The nodes that were compared at `index`, grouped by their state."""
-    leader: int
-    """The node that led the group then."""
-    rebuilt: list[int]
-    """The nodes whose replicas are or were rebuilt."""
-    copies: list[KeptCopy]
-    """Where the replicas' old states are kept for inspection."""
-    kept_node: int
-    """The node whose replica an administrator has chosen to keep, or 0."""
-    age_ms: int
-    """The time since it was found."""
-
-
-class UnknownGroup(Struct, frozen=True):
-    partition: str
-    reason: str
-
-
-class LastComparison(Struct, frozen=True):
-    """How the last comparison ended. Each Raft group is in exactly one of the counts."""
-
-    age_ms: int
-    equal: int
-    unreplicated: int
-    """Groups with one replica, which have nothing to compare."""
-    different: int
-    unknown: int
-    """Groups that could not be compared."""
-    unknown_groups: list[UnknownGroup]
-    """Some of those."""
-
-
-class ComparisonStatus(Struct, frozen=True):
-    last: LastComparison | None = None
-    late: bool = False
-    """Whether no comparison has covered every group for too long."""
-    mismatched: int = 0
-    """The groups that were found to differ, and have not been found equal since."""
-    found: int = 0
-    """How many mismatches the cluster has ever had."""
-    mismatches: list[MismatchStatus] = []
-    """Some of the open ones, and then those that were repaired recently."""
-
-
-class ComparisonProgress(Struct, frozen=True):
-    request: int
-    """The number with which to ask again."""
-    finished: bool
-    """Whether `status.last` began after the request."""
-    done: int
-    total: int
-    """The Raft groups in the running comparison, of which `done` need no further work."""
-    status: ComparisonStatus
-
 
 def describe_comparisons(catalogue: Catalogue, now_ms: int) -> ComparisonStatus:
     comparisons = catalogue.comparisons
@@ -96,13 +32,14 @@ def describe_comparisons(catalogue: Catalogue, now_ms: int) -> ComparisonStatus:
     repaired = [each for each in comparisons.repaired if now_ms - each.repaired_ms < REPAIRED_LISTED_MS]
     listed = [*unrepaired[:LISTED_MAX], *reversed(repaired)]
     has_replicas = len(catalogue.hosts_by_node()) > 1
-    return ComparisonStatus(
+    status = ComparisonStatus(
         _describe_last(catalogue, now_ms),
         late=has_replicas and comparisons.is_late(now_ms, catalogue.settings.compare_interval_s),
         mismatched=len(unrepaired),
         found=comparisons.found,
         mismatches=[_describe_mismatch(catalogue, mismatch, now_ms) for mismatch in listed],
     )
+    return replace(status, advice=list(advise_on_replicas(status)))
 
 
 def _describe_last(catalogue: Catalogue, now_ms: int) -> LastComparison | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
@@ -156,3 +157,20 @@ class PartitionHealth:
             return local.leader_node in self._unreported and local.has_quorum(self._is_up)
         could_lead = not self._unreported.isdisjoint(assignment.voters.values())
         return could_lead and self._plans.cluster.has_majority(assignment.placements)
+
+
+async def find_needed_hosts(catalogue: Catalogue, up: Collection[int], clock: Clock) -> dict[int, dict[str, int]]:
+    """Return the status fields of each host without which a Raft group would lose its majority."""
+    needed: defaultdict[int, dict[str, int]] = defaultdict(dict)
+    async for group, assignment in paced(clock, list(catalogue.assignments.items())):
+        voters = assignment.voters.values()
+        running = [node for node in voters if node in up]
+        has_bare_majority = len(running) == len(voters) // 2 + 1
+        if not has_bare_majority or catalogue.group_is_deleted(group):
+            continue
+        for host in map(catalogue.host_of, running):
+            if group == METADATA_GROUP:
+                needed[host]["is_needed_by_cluster"] = True
+            else:
+                needed[host]["needed_by_partitions"] = needed[host].get("needed_by_partitions", 0) + 1
+    return needed

@@ -28,7 +28,14 @@ from node.monitoring import metrics
 from node.monitoring.health import HUNG_DISK, Health
 from node.monitoring.hosts import host_status
 from node.monitoring.moves import count_drained_replicas, describe_moves, take_leader_moves
-from node.monitoring.partition_health import CaughtUp, LeaderHealth, Leaderships, PartitionHealth, caught_up
+from node.monitoring.partition_health import (
+    CaughtUp,
+    LeaderHealth,
+    Leaderships,
+    PartitionHealth,
+    caught_up,
+    find_needed_hosts,
+)
 from node.monitoring.prometheus import MetricsPage
 from node.monitoring.setup import LISTED_PROBLEMS, NodeSetup, Problem, Unreachable, find_problems
 from node.monitoring.totals import PartitionSum, ReplicaSum
@@ -157,6 +164,7 @@ class StatusService:
         health = PartitionHealth(self._catalogue, up, led, self._groups.opened.get, hung | self._peers.withdrawn)
         partitions = await health.summary(self._clock)
         drains = await count_drained_replicas(self._catalogue, up, self._clock)
+        needed = await find_needed_hosts(self._catalogue, up - hung - self._peers.withdrawn, self._clock)
         details = self._health.details()
         missing = [host for host, shards in hosts.items() if not any(shard.node_id in up for shard in shards)]
         return {
@@ -179,7 +187,10 @@ class StatusService:
             "setup_problem_count": len(setup_problems),
             "pure_python_nodes": [host for host in hosts if host in setups and setups[host].is_pure_python],
             "expiry_paused": self._catalogue.count_paused_expiry(),
-            "nodes": [host_status(shards, reports) | drains.get(host, {}) for host, shards in hosts.items()],
+            "nodes": [
+                host_status(shards, reports) | drains.get(host, {}) | needed.get(host, {})
+                for host, shards in hosts.items()
+            ],
         }
 
     async def put_setup_problems(self, page: MetricsPage) -> None:

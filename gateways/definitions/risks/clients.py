@@ -45,7 +45,7 @@ def refused_clients(plan: Plan, usage: Usage) -> Iterator[Note]:
     for declared in usage.declarations:
         yield from _refused_sdk_declaration(before, after, declared)
     yield from _deleted_queues(before, after, usage)
-    yield from _changed_exchanges(before, after)
+    yield from changed_exchanges(before, after)
     yield from _changed_namespaces(before, after)
     yield from _reached_quotas(before, after, usage)
     yield from _stricter_cluster(before, after)
@@ -163,7 +163,7 @@ def _deleted_queues(before: State, after: State, usage: Usage) -> Iterator[Note]
             yield Note(place, "would be deleted, but clients have used it and may publish to it again")
 
 
-def _changed_exchanges(before: State, after: State) -> Iterator[Note]:
+def changed_exchanges(before: State, after: State) -> Iterator[Note]:
     for exchange in before.tables.exchanges.declared():
         place = before.names.place_in_vhost(exchange.vhost, "exchanges", exchange.name)
         if after.tables.exchanges.get(exchange.vhost, exchange.name) is None:

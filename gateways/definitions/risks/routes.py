@@ -271,7 +271,9 @@ def _compare_dead_letters(
     if is_redirected and not new_route.is_certain:
         lost = old_route.targets
     if lost:
-        yield Note(place, f"would no longer send all its dead letters to {listing(sorted(lost))}")
+        yield Note(
+            place, f"would no longer send all its dead letters to {listing(sorted(lost))}", tuple(sorted(lost))
+        )
         return
     # If the queue that `dead_letter` names does not exist, dead letters are kept until it does. So even such a
     # setting must not be removed, unless another route is sure to take them.

@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
 from msgspec import UNSET, Meta, UnsetType
 
 from cluster.auth.accounts import ADMINISTRATOR, IMPERSONATOR, MONITORING
+from gateways.definitions.values import parse_units
 from gateways.http.api.call import Call, Json, Params, fields_of
 from gateways.http.api.destinations import Name
 from gateways.http.api.listing import page_of
 from gateways.http.api.settings_schema import QuotaLimits
 from node.broker.access.policies import POLICYMAKER
 from node.broker.auth.permissions import Grant, UserPermissions
-from plait.wire.errors import AlreadyExists, NotFound
+from plait.wire.errors import AlreadyExists, BadRequest, NotFound
 from plait.wire.quotas import KINDS
 
 Password = Annotated[str, Meta(min_length=1, extra_json_schema={"format": "password"})]
-Tags = Annotated[
-    list[str], Meta(description=f"Any of {ADMINISTRATOR}, {MONITORING}, {POLICYMAKER}, {IMPERSONATOR}.")
-]
+TAGS = (ADMINISTRATOR, MONITORING, POLICYMAKER, IMPERSONATOR)
+Tags = Annotated[list[str], Meta(description=f"Any of {', '.join(TAGS)}.")]
 
 
 class CreateUser(Params, frozen=True):
@@ -44,6 +45,7 @@ class SetPermissions(Params, frozen=True):
     view: Annotated[tuple[str, ...], Meta(description="See figures and settings, but no messages.")] = ()
     group: Annotated[tuple[str, ...], Meta(description="Reserve these consumer groups for the user.")] = ()
     create: Annotated[tuple[str, ...], Meta(description="Create, but not change or delete.")] = ()
+    create_namespace: Annotated[bool, Meta(description="Create the namespace if it does not exist.")] = False
 
 
 class SetQuotas(Params, frozen=True, kw_only=True):
@@ -62,6 +64,7 @@ async def user(call: Call, name: str) -> Json:
 
 async def create_user(call: Call) -> Json:
     request = call.body(CreateUser)
+    _check_tags(request.tags, held=())
     if any(user.name == request.name for user in await call.broker.users.names().wait()):
         raise AlreadyExists(f"user {request.name!r:.300} exists; choose another name")
     await call.broker.users.put(request.name, password=request.password, tags=request.tags).wait()
@@ -75,12 +78,18 @@ async def change_user(call: Call, name: str) -> Json:
         await call.broker.users.set_plain_password(name, request.password)
         return {}
     user = await _find(call, name)
-    if request.default_namespace is not UNSET:
-        await call.broker.permissions.set_default_namespace(name, request.default_namespace).wait()
-    if request.password or request.tags is not UNSET:
-        tags = user.tags if request.tags is UNSET else request.tags
-        await call.broker.users.put(name, password=request.password or None, tags=tags).wait()
+    tags = user.tags if request.tags is UNSET else request.tags
+    _check_tags(tags, held=user.tags)
+    namespace = None if request.default_namespace is UNSET else request.default_namespace
+    await call.broker.users.change(name, password=request.password or None, tags=tags, default_namespace=namespace)
     return {}
+
+
+def _check_tags(tags: Sequence[str], held: Sequence[str]) -> None:
+    """A user that came from RabbitMQ may keep tags that mean nothing here."""
+    for tag in tags:
+        if tag not in TAGS and tag not in held:
+            raise BadRequest(f"there is no tag {tag!r:.100}; nothing was changed: use {', '.join(TAGS)}")
 
 
 async def delete_user(call: Call, name: str) -> Json:
@@ -109,10 +118,15 @@ async def set_permissions(call: Call, name: str) -> Json:
     """
     wanted = fields_of(call.body(SetPermissions))
     namespace = wanted.pop("namespace")
+    may_create = wanted.pop("create_namespace")
     service = call.broker.permissions
     held = (await _find(call, name)).permissions
     old = next((grant for grant in held if grant.namespace == namespace), None)
     wants_any = any(wanted.values())
+    if wants_any and not may_create and namespace not in call.broker.topology.namespaces():
+        raise NotFound(f"there is no namespace {namespace!r:.100}; nothing was changed: correct or create it")
+    if not wants_any and old is None:
+        return {"warnings": ["no pattern was given, so nothing was granted"]}
     if wants_any:
         await service.grant(name, Grant(namespace, **wanted)).wait()
     if old is not None:
@@ -122,7 +136,7 @@ async def set_permissions(call: Call, name: str) -> Json:
         # If no pattern is wanted, remove all of the user's permissions in this namespace.
         if not wants_any or any(unwanted.values()):
             await service.revoke(name, Grant(namespace, **unwanted), everything=not wants_any).wait()
-    return {}
+    return {"warnings": []}
 
 
 async def quotas(call: Call) -> Json:
@@ -133,7 +147,7 @@ async def quotas(call: Call) -> Json:
 
 async def set_quotas(call: Call) -> Json:
     request = call.body(SetQuotas)
-    await call.broker.quotas.change(request.kind, request.name, request.limits).wait()
+    await call.broker.quotas.change(request.kind, request.name, parse_units(request.limits)).wait()
     return {}
 
 

@@ -6,6 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from gateways.definitions.values import parse_units
 from gateways.http.api.call import INTEGER_MAX, Call, Json, Params, fields_of
 from node.broker import NO_LIMIT, RedriveProgress, RedriveSpec
 from plait.wire.batch import BatchBuilder
@@ -13,7 +14,8 @@ from plait.wire.errors import BadRequest
 from plait.wire.headers.delivery import NAME_BYTES_MAX, PRIORITY_MAX, Delivery
 from plait.wire.partitioning import partition_for_key, partitioning_key
 
-Milliseconds = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
+Count = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
+Milliseconds = Count | Annotated[str, Meta(description="A duration such as 1h30m.")]
 
 
 class Content(Params, frozen=True):
@@ -32,7 +34,8 @@ class Content(Params, frozen=True):
             raise BadRequest("a message needs either value or value_base64; nothing was stored")
         if (size_bytes := len(self.group.encode())) > NAME_BYTES_MAX:
             raise BadRequest(f"group must be at most {NAME_BYTES_MAX} bytes, got {size_bytes}; nothing was stored")
-        options = Delivery(delay_ms=self.delay_ms, ttl_ms=self.ttl_ms, priority=self.priority, group=self.group)
+        durations = parse_units({"delay_ms": self.delay_ms, "ttl_ms": self.ttl_ms})
+        options = Delivery(**durations, priority=self.priority, group=self.group)
         headers = options.headers() + [(name, text.encode()) for name, text in self.headers.items()]
         value = self.value_base64 or (self.value or "").encode()
         return value, None if self.key is None else self.key.encode(), headers
@@ -48,6 +51,9 @@ class PublishToExchange(Content, frozen=True):
 
 class Purge(Params, frozen=True):
     leased: bool = False
+    before: (
+        Annotated[list[tuple[Count, Count]], Meta(description="From the preview. Later messages stay.")] | None
+    ) = None
 
 
 class Redrive(Params, frozen=True):
@@ -79,15 +85,16 @@ async def publish_to_exchange(call: Call, name: str) -> Json:
 async def set_paused(call: Call, name: str, *, paused: bool) -> Json:
     call.body(Params)
     await call.find("queue", name)
-    await call.broker.admin.change(name, {"paused": paused}).wait()
-    return {"paused": paused}
+    changed = await call.broker.admin.change(name, {"paused": paused}).wait()
+    return {"paused": changed.settings["paused"], "warnings": changed.warnings or []}
 
 
 async def purge(call: Call, name: str) -> Json:
-    leased = call.body(Purge).leased
+    request = call.body(Purge)
+    before = None if request.before is None else dict(request.before)
     queue = await call.find("queue", name)
     started_ms = call.env.clock.wall_ms()
-    purged = await call.broker.queues.purge(name, leased, None, queue.topic_id).wait()
+    purged = await call.broker.queues.purge(name, request.leased, before, queue.topic_id).wait()
     return {"purged": purged, "started_ms": started_ms}
 
 

@@ -12,7 +12,14 @@ from gateways.http.api.lookup import try_detail
 from gateways.http.api.responses import Error
 from node.broker.results import ArchiveStatus
 from plait.wire.backup.operations import AdvanceRestore, Cluster, DescribeTarget
-from plait.wire.backup.restores import FullName, RestoreJob, RestoreRequest, RestoreSource
+from plait.wire.backup.restores import (
+    ArchivedNames,
+    FullName,
+    NamesQuery,
+    RestoreJob,
+    RestoreRequest,
+    RestoreSource,
+)
 
 
 class Archive(Struct, frozen=True):
@@ -40,6 +47,11 @@ async def describe(call: Call) -> Json:
         "expiry_paused": sorted(target.paused) if target else None,
         "detail_error": error,
     }
+
+
+async def names(call: Call) -> ArchivedNames:
+    call.broker.backup.require_access()
+    return await call.broker.backup.archived_names(call.query(NamesQuery))
 
 
 async def restore(call: Call) -> RestoreJob:

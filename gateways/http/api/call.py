@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from typing import Any, TypeVar
 
 import msgspec
 from msgspec import Struct
 
+from cluster.auth.principal import Principal
 from gateways.common.http.messages import HttpRequest
 from gateways.http.api.validation import explain
 from gateways.http.history import History
-from node.broker import BrokerSession, TopicView
+from node.broker import Broker, BrokerSession, TopicView
 from node.broker.access.denials import Denials
 from plait.wire.errors import BadRequest, NotFound
 from replication.runtime.environment import Environment
@@ -51,6 +53,12 @@ class Call(Struct, frozen=True):
     """The query parameters, without `namespace`."""
     history: History
     endpoint: Endpoint
+    node: Broker
+    """Checks no permissions, unlike `broker`."""
+    principal: Principal
+
+    def session_in(self, namespace: str) -> closing[BrokerSession]:
+        return closing(BrokerSession(self.node, self.principal, namespace, qualified_names=True))
 
     @property
     def client(self) -> str:

@@ -35,8 +35,9 @@ async def close(call: Call) -> Json:
 
 
 async def search(call: Call) -> Json:
+    namespace = call.broker.names.name
     rows = await call.broker.overview.connections().wait()
-    return await _page(call, [fields_of(connection) for connection in rows])
+    return await _page(call, [fields_of(row) for row in rows if not namespace or row.namespace == namespace])
 
 
 async def consumers(call: Call, name: str, subscription: str = "") -> Json:

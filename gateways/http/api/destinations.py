@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
+from gateways.definitions.values import parse_units
 from gateways.http.api.call import Call, Json, Params
 from gateways.http.api.settings_schema import (
     GATEWAY_SETTINGS,
@@ -116,11 +117,13 @@ async def delete(call: Call, name: str, *, kind: str) -> Json:
 async def create_subscription(call: Call, topic: str) -> Configured:
     request = call.body(CreateSubscription)
     await call.find("topic", topic)
-    return _configured(await call.broker.subscriptions.subscribe(topic, request.name, request.settings).wait())
+    return _configured(
+        await call.broker.subscriptions.subscribe(topic, request.name, parse_units(request.settings)).wait()
+    )
 
 
 async def change_subscription(call: Call, topic: str, name: str) -> Configured:
-    settings = call.body(ChangeSubscription).settings
+    settings = parse_units(call.body(ChangeSubscription).settings)
     await call.find("topic", topic)
     return _configured(await call.broker.subscriptions.change(topic, name, settings).wait())
 
@@ -136,7 +139,7 @@ async def pause_subscription(call: Call, topic: str, name: str, *, paused: bool)
     call.body(Params)  # refuses a body that has fields
     await call.find("topic", topic)
     await call.broker.subscriptions.change(topic, name, {"paused": paused}).wait()
-    return {"paused": paused}
+    return {"paused": paused, "warnings": []}
 
 
 async def purge_subscription(call: Call, topic: str, name: str) -> Json:
@@ -165,11 +168,11 @@ def _check_divisible(view: TopicView) -> None:
 
 
 def _offered(settings: Json) -> Json:
-    """Return the settings, after checking that the API offers all of them. Raises SettingInvalid."""
+    """Check that the API offers all the settings, and parse their units. Raises SettingInvalid or BadRequest."""
     for name in GATEWAY_SETTINGS:
         if name in settings:
             raise SettingInvalid(f"setting {name} belongs to a messaging protocol; leave it out")
-    return settings
+    return parse_units(settings)
 
 
 def _configured(*results: TopicInfo | SubscriptionInfo) -> Configured:

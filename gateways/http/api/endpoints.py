@@ -16,6 +16,7 @@ from gateways.http.api import (
     destinations,
     groups,
     jobs,
+    losses,
     offset_reset,
     resources,
     responses,
@@ -25,19 +26,23 @@ from gateways.http.api.call import Endpoint, Params, Routes
 from gateways.http.api.destinations import Configured
 from gateways.http.api.listing import ListQuery
 from gateways.http.api.responses import Empty, Paused, Points, Purged, page
+from node.advice import Advice
+from node.broker.admin.losses import Loss, PurgeLoss
 from node.broker.admin.previews import Preview
 from node.broker.audit import AuditEntry
 from node.broker.exchanges.admin import ListedExchange
 from node.broker.overview.results import ConnectionInfo
 from node.broker.quotas.admin import QuotaInfo
 from node.broker.results import ClusterStatus
-from plait.wire.backup.restores import RestoreJob, RestoreRequest
+from plait.wire.backup.restores import ArchivedNames, NamesQuery, RestoreJob, RestoreRequest
 
 QUEUE = "queues/{queue}"
 TOPIC = "topics/{topic}"
 SUBSCRIPTION = f"{TOPIC}/subscriptions/{{subscription}}"
 MESSAGE = "messages/{partition}/{offset}"
 _HISTORY = "Get the figures of the last 30 minutes"
+_LOSS = "Show what the deletion would lose"
+_PURGE_LOSS = "Show what a purge would lose"
 
 _Row = tuple[Any, ...]
 """One operation: (method, path, handler, summary, response type), then the type of its query or body, if any.
@@ -63,6 +68,7 @@ def _destination_rows(kind: str, path: str, new: type, changed: type) -> list[_R
         ("POST", f"{path}/preview", partial(destinations.preview, kind=kind),
          "Show what a change of settings would remove", Preview, changed),
         ("DELETE", path, partial(destinations.delete, kind=kind), f"Delete a {kind} and its messages", Empty),
+        ("GET", f"{path}/deletion-preview", partial(losses.of_destination, kind=kind), _LOSS, Loss),
         ("GET", f"{path}/history", partial(charts.destination, kind=kind), _HISTORY, Points),
         ("GET", f"{path}/bindings", partial(routing.bindings_to, kind=kind),
          f"List the bindings to a {kind}", routing.Bindings),
@@ -86,8 +92,10 @@ _TABLE: list[_Row] = [
     ("GET", "overview", resources.overview, "Get the totals", responses.Totals),
     ("GET", "overview/history", charts.overview, _HISTORY, Points),
     ("GET", "nodes", resources.nodes, "Get the status of all nodes", ClusterStatus),
+    ("GET", "advice", resources.advice, "List what needs an operator's attention", responses.Advised),
     ("GET", "denied", resources.denied, "List what the user may not do", responses.Denied),
     ("GET", "archive", archive.describe, "Describe the archive and its restores", archive.Archive),
+    ("GET", "archive/names", archive.names, "List a checkpoint's queues and topics", ArchivedNames, NamesQuery),
     ("POST", "archive/restores", archive.restore, "Start to restore a queue or topic", RestoreJob, RestoreRequest),
     ("POST", "archive/resume-expiry", archive.resume_expiry, "Resume expiry, if a restore has paused it", Empty,
      archive.ResumeExpiry),
@@ -100,6 +108,8 @@ _TABLE: list[_Row] = [
     ("POST", f"{QUEUE}/pause", partial(actions.set_paused, paused=True), "Pause deliveries", Paused, Params),
     ("POST", f"{QUEUE}/resume", partial(actions.set_paused, paused=False), "Resume deliveries", Paused, Params),
     ("POST", f"{QUEUE}/purge", actions.purge, "Delete the waiting messages", responses.PurgedQueue, actions.Purge),
+    ("GET", f"{QUEUE}/purge-preview", losses.of_purge, _PURGE_LOSS, PurgeLoss, losses.PurgeQuery),
+    ("GET", f"{QUEUE}/undo-outlook", losses.undo_outlook, "Say whether a purge could be undone", Advice),
     ("GET", f"{QUEUE}/redrive", partial(actions.redrive_progress, stop=False), "Get the progress of a redrive",
      responses.Redrive),
     ("POST", f"{QUEUE}/redrive", actions.redrive, "Move dead letters back", responses.Redrive, actions.Redrive),
@@ -123,6 +133,9 @@ _TABLE: list[_Row] = [
      destinations.ChangeSubscription),
     ("DELETE", SUBSCRIPTION, destinations.delete_subscription, "Delete a subscription", Empty,
      destinations.DeleteSubscription),
+    ("GET", f"{SUBSCRIPTION}/deletion-preview", losses.of_subscription, _LOSS, Loss,
+     destinations.DeleteSubscription),
+    ("GET", f"{SUBSCRIPTION}/purge-preview", losses.of_subscription_purge, _PURGE_LOSS, Loss),
     ("GET", f"{SUBSCRIPTION}/history", charts.subscription, _HISTORY, Points, resources.SubscriptionQuery),
     ("POST", f"{SUBSCRIPTION}/pause", partial(destinations.pause_subscription, paused=True), "Pause deliveries",
      Paused, Params),
@@ -141,10 +154,12 @@ _TABLE: list[_Row] = [
      routing.CreateExchange),
     ("GET", "exchanges/{exchange}", resources.exchange, "Describe an exchange", responses.ExchangeDetail),
     ("DELETE", "exchanges/{exchange}", routing.delete_exchange, "Delete an exchange and its bindings", Empty),
+    ("GET", "exchanges/{exchange}/deletion-preview", losses.of_exchange, _LOSS, Loss),
     ("POST", "exchanges/{exchange}/messages", actions.publish_to_exchange, "Publish a message", responses.Routed,
      actions.PublishToExchange),
     ("POST", "bindings", routing.bind, "Add a binding, unless it exists", Empty, routing.Binding),
     ("POST", "bindings/delete", routing.unbind, "Remove a binding, if it exists", Empty, routing.Binding),
+    ("POST", "bindings/deletion-preview", losses.of_binding, _LOSS, Loss, routing.Binding),
     ("GET", "policies", routing.policies, "List policies", page(Policy), ListQuery),
     ("POST", "policies", routing.set_policy, "Create or replace a policy", Empty, routing.SetPolicy),
     ("DELETE", "policies/{policy}", routing.delete_policy, "Delete a policy", Empty, routing.PolicyKind),
@@ -159,7 +174,7 @@ _TABLE: list[_Row] = [
     ("DELETE", "users/{user}", accounts.delete_user, "Delete a user and close its connections", Empty),
     ("POST", "users/{user}/disconnect", accounts.disconnect, "Close a user's connections", Empty),
     ("PUT", "users/{user}/permissions", accounts.set_permissions, "Replace the permissions in one namespace",
-     Empty, accounts.SetPermissions),
+     responses.Changed, accounts.SetPermissions),
     ("GET", "audit", accounts.audit, "List recent changes and refusals", page(AuditEntry), ListQuery),
     ("GET", "quotas", accounts.quotas, "List quotas and their use", page(QuotaInfo), ListQuery),
     ("PATCH", "quotas", accounts.set_quotas, "Set quotas, or remove them with null", Empty, accounts.SetQuotas),

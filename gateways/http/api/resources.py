@@ -70,6 +70,10 @@ async def nodes(call: Call) -> object:
     return await call.broker.cluster.status().wait()
 
 
+async def advice(call: Call) -> Json:
+    return {"advice": await call.broker.cluster.advice()}
+
+
 async def destinations(call: Call, *, kind: str) -> Json:
     figures = await call.broker.overview.get().wait()
     page = await page_of(call, [row for row in figures.destinations if row.kind == kind], figures.time_ms)

@@ -12,6 +12,7 @@ from msgspec import UNSET, Struct, UnsetType, defstruct
 from msgspec.structs import fields
 
 from gateways.http.api.call import Json
+from node.advice import Advice
 from node.broker import results
 from node.broker.auth.permissions import UserPermissions
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
@@ -67,6 +68,7 @@ class Session(Struct):
     version: str
     administrator: bool | UnsetType = UNSET
     namespaces: list[str] | UnsetType = UNSET
+    start_namespace: str | UnsetType = UNSET
     cluster_id: str | UnsetType = UNSET
     node: int | UnsetType = UNSET
     read_only: bool | UnsetType = UNSET
@@ -168,7 +170,18 @@ class Routed(Struct):
 
 
 class Paused(Struct):
+    """`paused` is the state in effect. If a policy overrides the request, a warning names it."""
+
     paused: bool
+    warnings: list[str]
+
+
+class Changed(Struct):
+    warnings: list[str]
+
+
+class Advised(Struct):
+    advice: list[Advice]
 
 
 class Purged(Struct):

@@ -20,6 +20,7 @@ from gateways.http.api.openapi import describe
 from gateways.http.api.responses import Empty, Session
 from gateways.http.history import History
 from node.broker import Broker, BrokerSession
+from node.broker.admin.losses import Loss
 from node.broker.admin.previews import Preview
 from plait.version import __version__
 from plait.wire import errors
@@ -104,12 +105,12 @@ class Api:
             return await endpoint.handler(request)
         principal = await self._logins.authenticate(request)
         # A preview may use POST, but changes nothing, so a read-only console allows it.
-        if request.method not in (b"GET", b"HEAD") and endpoint.response is not Preview:
+        if request.method not in (b"GET", b"HEAD") and endpoint.response not in (Preview, Loss):
             self._policy.check_may_change()
         self._history.note_request()
         namespace = parameters.pop("namespace", "")
         with closing(BrokerSession(self._broker, principal, namespace, qualified_names=True)) as session:
-            call = Call(self._env, session, request, parameters, self._history, endpoint)
+            call = Call(self._env, session, request, parameters, self._history, endpoint, self._broker, principal)
             try:
                 return to_json(await endpoint.handler(call, *arguments))
             except PlaitError as error:
@@ -146,6 +147,7 @@ class Api:
                 "version": __version__,
                 "administrator": session.topology.is_administrator,
                 "namespaces": session.topology.namespaces(),
+                "start_namespace": session.topology.start_namespace(),
                 "cluster_id": session.cluster_id,
                 "node": session.topology.node_id,
                 "read_only": self._policy.mode == "view",

@@ -8,10 +8,12 @@ from msgspec import Meta, Struct
 
 from cluster.exchanges.table import TYPES
 from cluster.policies.policy import APPLY_TO, Policy
+from gateways.definitions.values import parse_units
 from gateways.http.api.call import Call, Json, Params, fields_of, to_json
 from gateways.http.api.destinations import Name
 from gateways.http.api.listing import page_of
 from gateways.http.api.settings_schema import PolicyDefinition
+from node.broker.access.denials import Denials
 from node.broker.admin.previews import Preview
 from node.broker.exchanges.admin import BindingInfo, ExchangeInfo
 from plait.wire.errors import NotFound
@@ -36,9 +38,17 @@ class Binding(Params, frozen=True):
     arguments: Arguments = {}  # noqa: RUF012 - msgspec copies it
 
 
+class BindingTo(BindingInfo, frozen=True, kw_only=True):
+    namespace: str
+
+
 class Bindings(Struct, frozen=True):
-    bindings: list[BindingInfo]
+    """To add a binding from the queue's or topic's own namespace, use `namespace` and `destination`."""
+
+    bindings: list[BindingTo]
     unbind_denied: list[str]  # for each binding, why the user may not remove it, or ""
+    namespace: str
+    destination: str
 
 
 class PolicyKind(Params, frozen=True):
@@ -71,25 +81,32 @@ async def bind(call: Call) -> Json:
 
 
 async def unbind(call: Call) -> Json:
-    """Remove a binding.
+    await call.broker.exchanges.unbind(stored_binding(call)).wait()
+    return {}
 
-    JSON cannot hold every AMQP value, so the binding is found by how the API shows it.
-    """
+
+def stored_binding(call: Call) -> BindingInfo:
+    """Return the binding that the body names. JSON cannot hold every AMQP value, so compare the JSON forms."""
     # Prefer an exact match. Otherwise remove the first stored binding whose JSON form equals the request's.
     given = BindingInfo(**fields_of(call.body(Binding)))
     stored = call.broker.exchanges.find_bindings(given.source, given.to, given.destination)
     shown_alike = [binding for binding in stored if to_json(binding) == to_json(given)]
-    binding = given
-    if shown_alike and given not in shown_alike:  # no stored binding is exactly `given`
-        binding = shown_alike[0]
-    await call.broker.exchanges.unbind(binding).wait()
-    return {}
+    return shown_alike[0] if shown_alike and given not in shown_alike else given
 
 
 async def bindings_to(call: Call, name: str, *, kind: str) -> Bindings:
     await call.find(kind, name)
-    bindings = [*call.broker.exchanges.find_bindings(None, "queue", name)]
-    return Bindings(bindings, call.denials.unbind(bindings))
+    names = call.broker.names
+    namespace, own_name = (names.name, name) if names.name else names.owner(name)
+    # A full name such as shop.orders has bindings from the exchanges of shop, and maybe of the default namespace.
+    destinations = {namespace: own_name if namespace else name, names.name: name}
+    found = Bindings([], [], namespace, destinations[namespace])
+    for source_namespace, destination in destinations.items():
+        with call.session_in(source_namespace) as session:
+            bindings = [*session.exchanges.find_bindings(None, "queue", destination)]
+            found.bindings.extend(BindingTo(**fields_of(each), namespace=source_namespace) for each in bindings)
+            found.unbind_denied.extend(Denials(session).unbind(bindings))
+    return found
 
 
 async def policies(call: Call) -> Json:
@@ -99,7 +116,7 @@ async def policies(call: Call) -> Json:
 async def set_policy(call: Call) -> Json:
     # Refuse other users before the body is parsed. `put` checks the further right for an operator policy.
     call.broker.policies.require_manager(operator=False)
-    await call.broker.policies.put(Policy(**fields_of(call.body(SetPolicy)))).wait()
+    await call.broker.policies.put(_policy(call)).wait()
     return {}
 
 
@@ -112,10 +129,15 @@ async def delete_policy(call: Call, name: str) -> Json:
 
 async def preview_policy(call: Call) -> Preview:
     call.broker.policies.require_manager(operator=False)
-    changes = await call.broker.policies.changes(Policy(**fields_of(call.body(SetPolicy))))
+    changes = await call.broker.policies.changes(_policy(call))
     return await call.broker.previews.of_changes(changes)
 
 
 async def preview_deletion(call: Call, name: str) -> Preview:
     changes = await call.broker.policies.changes(deleted=(name, call.query(PolicyKind).operator))
     return await call.broker.previews.of_changes(changes)
+
+
+def _policy(call: Call) -> Policy:
+    request = call.body(SetPolicy)
+    return Policy(**fields_of(request) | {"definition": parse_units(request.definition)})

@@ -61,7 +61,17 @@ def _properties(settings: type, omitted: Collection[str] = ()) -> Json:
     return properties
 
 
+def _or_text(schema: Json) -> Json:
+    """A duration or a size may also be text, such as 1h30m or 1GiB."""
+    if not schema.get("x-unit", "").startswith(("milliseconds", "bytes")):
+        return schema
+    variants = schema.get("anyOf") or [{"type": schema["type"]}]
+    others = {keyword: value for keyword, value in schema.items() if keyword != "type"}
+    return others | {"anyOf": [*variants, {"type": "string"}]}
+
+
 def _object(properties: Json) -> Meta:
+    properties = {name: _or_text(schema) for name, schema in properties.items()}
     return Meta(extra_json_schema={"properties": properties, "additionalProperties": False})
 
 

@@ -7,14 +7,15 @@ from collections.abc import Awaitable
 
 from gateways.native.handlers.declaration import handles
 from gateways.native.session import Session
-from node.broker import BrokerSession, Grant, Policy
+from node.broker import BindingInfo, Grant, Policy
+from node.broker.admin.losses import Loss
 from node.broker.admin.previews import Preview
 from plait.wire.errors import BadRequest
 from plait.wire.native import responses
 from plait.wire.native.declaration import Request
 from plait.wire.native.frames import HEAD_BYTES_MAX, decode_plain
 from plait.wire.native.parser import parse_request
-from plait.wire.native.requests.core import Change, ChangeClusterSettings
+from plait.wire.native.requests.core import Change, ChangeClusterSettings, Delete
 from plait.wire.native.requests.definitions import (
     ApplyDefinitions,
     ExportDefinitions,
@@ -22,8 +23,11 @@ from plait.wire.native.requests.definitions import (
     NoteDeclaration,
     PreviewRequest,
 )
+from plait.wire.native.requests.exchanges import DeleteExchange, Unbind
 from plait.wire.native.requests.permissions import ChangeRights, DeleteNamespace, RevokePermissions
 from plait.wire.native.requests.policies import DeletePolicy, SetPolicy
+from plait.wire.native.requests.queue_admin import Purge
+from plait.wire.native.requests.subscriptions import Unsubscribe
 from replication.runtime.promise import spawn
 
 
@@ -98,10 +102,14 @@ def preview(session: Session, request: PreviewRequest, payload: memoryview) -> N
     """Report what another request would do. The payload is that request's encoded *head*: its kind and fields."""
     head = decode_plain(bytes(payload)) if len(payload) <= HEAD_BYTES_MAX else None
     tried = parse_request(head if isinstance(head, list) else [])
-    session.reply(request.correlation, spawn(session.node.tasks, "preview", _preview(session.broker, tried)))
+    session.reply(request.correlation, spawn(session.node.tasks, "preview", _preview(session, tried)))
 
 
-async def _preview(broker: BrokerSession, request: Request) -> Preview | dict[str, list[str]]:
+async def _preview(session: Session, request: Request) -> Preview | Loss | dict[str, list[str]]:
+    from gateways.definitions.removal import Removals  # imported here to keep startup fast
+
+    broker = session.broker
+    removals = Removals(session.node, broker)
     previews = broker.previews
     match request:
         case Change(name, settings):
@@ -117,6 +125,18 @@ async def _preview(broker: BrokerSession, request: Request) -> Preview | dict[st
             return {
                 "effects": broker.permissions.effects_on_others(user, grant, remove=True, everything=everything)
             }
+        case Purge(name=name, leased=leased):
+            return await previews.of_purge(name, leased)
+        case Delete(name):
+            return await removals.of_destination(name)
+        case Unsubscribe(name, subscription, shared):
+            return await previews.of_subscription(
+                name, subscription, "shared" if shared else "stream", deletes=True
+            )
+        case DeleteExchange(name):
+            return await removals.of_exchange(name)
+        case Unbind(source, destination, to, routing_key, arguments):
+            return await removals.of_binding(BindingInfo(source, destination, to, routing_key, arguments))
         case DeleteNamespace(name):
             return await previews.of_deleting(name)
         case SetPolicy(name, pattern, apply_to, priority, definition, operator):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from node.advice import Advice
 from node.broker.access.guard import GuardedService
 from node.broker.audit import AuditedRequest
 from node.broker.results import ArchiveStatus
@@ -22,7 +23,7 @@ from plait.wire.backup.operations import (
     TakeCut,
     decode_operation,
 )
-from plait.wire.backup.restores import RestoreJob, RestoreRequest, RestoreSource
+from plait.wire.backup.restores import ArchivedNames, NamesQuery, RestoreJob, RestoreRequest, RestoreSource
 from replication.runtime.promise import Promise
 
 SECRETS = "password hashes and access keys"
@@ -46,8 +47,21 @@ class SessionBackup(GuardedService):
     async def start_restore(self, request: RestoreRequest) -> RestoreJob:
         with self._guard.administer(
             "restore from the archive", request.new_name, of=request.name, at_ms=request.at_ms
-        ):
-            return await self._broker.archive.restores.start(request)
+        ) as audited:
+            job = await self._broker.archive.restores.start(request)
+            audited.follow(self._broker.archive.restores.wait_for(job))
+            return job
+
+    async def archived_names(self, query: NamesQuery) -> ArchivedNames:
+        self.require_access()
+        return await self._broker.archive.restores.names(query)
+
+    async def undo_outlook(self, name: str) -> Advice:
+        """Say whether a purge of a queue could be undone."""
+        key = self._guard.visible_key(name)
+        if not self._guard.unrestricted:
+            return Advice("info", "Undo", "Only an administrator can undo it, and only from an archive or backup.")
+        return await self._broker.archive.restores.undo_outlook(key)
 
     def run(self, encoded: Buffer) -> Promise[Buffer]:
         """Run one encoded operation of the backup protocol, and return its encoded result."""

@@ -16,13 +16,14 @@ from msgspec import to_builtins
 from cluster.auth.acls import DENY
 from cluster.auth.users import EVERYONE, User
 from cluster.catalogue.cluster_settings import NAMES as SETTING_NAMES
+from node.advice import Advice
 from node.broker.access.guard import GuardedService
 from node.broker.admin.virtual_hosts import NamespaceInfo
 from node.broker.audit import AuditedRequest
 from node.broker.auth.permissions import AclEditor, Grant, UserPermissions
 from node.broker.auth.users import AccessKeyInfo, UserInfo
 from node.broker.results import ClusterStatus, SettingInfo
-from node.comparison.report import ComparisonProgress
+from node.comparison.results import ComparisonProgress
 from plait.common.plural import plural
 from plait.wire.errors import BadRequest
 from plait.wire.passwords import Salting, import_hash
@@ -36,6 +37,14 @@ class SessionCluster(GuardedService):
         if not self._guard.monitors:
             self._guard.require_administrator("see the cluster's status")
         return self._broker.cluster.status()
+
+    async def advice(self) -> list[Advice]:
+        """Return what needs an operator's attention, as far as the user may see it."""
+        self._guard.require_login()
+        if not self._guard.unrestricted:
+            return self._broker.cluster.public_advice()
+        status = await self._broker.cluster.status().wait()
+        return [advice for advice in (*status.advice, *status.comparison.advice) if advice.severity != "info"]
 
     def change_node(self, node_id: int, state: str) -> Promise[None]:
         with self._guard.administer("change a node", node_id, state=state) as audited:
@@ -106,6 +115,24 @@ class SessionUsers(GuardedService):
         ) as audited:
             password_hash = import_hash(*rabbitmq_hash) if rabbitmq_hash and password is None else None
             return audited.follow(self._broker.users.put(name, password, password_hash, tags, keeps_logins))
+
+    async def change(
+        self, name: str, *, password: str | None, tags: Sequence[str], default_namespace: str | None
+    ) -> None:
+        """Change an existing user. None keeps a value. The step that can be refused comes first."""
+        with self._guard.administer(
+            "change a user",
+            name,
+            tags=list(tags),
+            sets_password=password is not None,
+            default_namespace=default_namespace,
+            was=self._tags_for_audit(name),
+        ):
+            if default_namespace:
+                self._broker.vhosts.find(default_namespace)
+            await self._broker.users.put(name, password, None, tags).wait()
+            if default_namespace is not None:
+                await self._broker.permissions.set_default_namespace(name, default_namespace).wait()
 
     def put_hashed(self, name: str, password_hash: str | None, tags: Sequence[str]) -> Promise[bool]:
         """Like `put`, with a hash in its stored form."""

@@ -78,7 +78,13 @@ class SessionOverview(GuardedService):
         guard = self._guard
         if not guard.user or connection.user != guard.user:
             guard.require_administrator("close another user's connection")
-        with guard.log("close a connection", connection.address, owner=connection.user, reason=reason) as audited:
+        with guard.log(
+            "close a connection",
+            connection.address,
+            client=connection.client_name,
+            owner=connection.user,
+            reason=reason,
+        ) as audited:
             return audited.follow(self._broker.overview.close_connection(connection, reason))
 
     async def _visible(self) -> Overview:

@@ -89,6 +89,13 @@ class SessionTopology(GuardedService):
             namespaces &= {namespace for namespace, _ in self._broker.access.rules(guard.user)}
         return sorted(namespaces | {""})
 
+    def start_namespace(self) -> str:
+        """Return the user's default namespace, or else the only one in which it has rights, or else ""."""
+        guard = self._guard
+        own = {namespace for namespace, _ in self._broker.access.rules(guard.user)}
+        only = own.pop() if len(own) == 1 and not guard.unrestricted else ""
+        return guard.catalogue.accounts.principal(guard.user).namespace or only
+
     def through_election(self, attempt: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         return self._broker.topology.through_election(attempt)
 

@@ -6,12 +6,15 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from msgspec import convert
+from msgspec.structs import replace
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
+from node.advice import Advice
+from node.broker.admin.advice import advise, without_majority
 from node.broker.results import ClusterStatus, SettingInfo
 from node.broker.service import BrokerContext, BrokerService, spawned
 from node.comparison.comparer import Comparer
-from node.comparison.report import ComparisonProgress
+from node.comparison.results import ComparisonProgress
 from node.monitoring.status import StatusService
 from node.raft_groups.outages import partition_name
 from plait.wire.errors import InUse
@@ -26,9 +29,15 @@ class ClusterAdmin(BrokerService):
         self._status = status
         self._comparer = comparer
 
-    def status(self) -> Promise[ClusterStatus]:
-        collected = self._spawn("status", self._status.cluster())
-        return collected.map(lambda fields: convert(fields, ClusterStatus))
+    @spawned("status")
+    async def status(self) -> ClusterStatus:
+        status = convert(await self._status.cluster(), ClusterStatus)
+        return replace(status, advice=list(advise(status)))
+
+    def public_advice(self) -> list[Advice]:
+        """Return what any user may learn: whether publishing has stopped."""
+        lacks_majority = self._metadata.lacks_quorum()
+        return [without_majority(self._catalogue.host_of(self._metadata.node_id))] if lacks_majority else []
 
     def compare(self, request: int, keep: Mapping[str, int]) -> Promise[ComparisonProgress]:
         """See `Comparer.progress`."""

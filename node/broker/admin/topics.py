@@ -9,12 +9,12 @@ that a request may skip, because most of their voters are down.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
 import trio
-from msgspec import UNSET, convert
+from msgspec import UNSET, convert, json
 from msgspec.structs import replace
 
 from cluster.catalogue.replica_plans import ReplicaPlans, describe_down
@@ -245,7 +245,7 @@ class TopicAdmin(BrokerService):
                 ) from error
         dead_letter_fields = check_dead_letter(self._catalogue, settings.get("dead_letter"), name)
         info = convert(describe_topic(topic, await self._local_stats(topic)) | dead_letter_fields, TopicInfo)
-        warnings = self._rack_warnings(topic)
+        warnings = _overrides(topic, settings) + self._rack_warnings(topic)
         if unavailable:
             warnings.append(
                 f"{len(unavailable)} of its partitions apply the change only once they have a leader again"
@@ -484,3 +484,14 @@ class TopicAdmin(BrokerService):
             else:
                 stats.append(empty_stats(number, self._rpc.leaders.node(group)))
         return stats
+
+
+def _overrides(topic: Topic, changed: Iterable[str]) -> list[str]:
+    """Describe the changed settings that a policy keeps from taking effect."""
+    sources = topic.overlay.sources if topic.overlay else {}
+    warnings = []
+    for name in changed:
+        if name in sources and getattr(topic.settings, name) != getattr(topic.declared, name):
+            value = json.encode(getattr(topic.settings, name)).decode()
+            warnings.append(f"the new {name} has no effect, because {sources[name]} makes it {value}")
+    return warnings

@@ -107,7 +107,7 @@ class BackupEntries(BrokerService):
             raise BadRequest("the entry is not that of a queue or topic; nothing was done")
         if request.scope == "single" and await self._strings.would_be_replaced(entry.name):
             raise AlreadyExists(
-                f"{entry.name!r} is now a Redis string, which a restore never overwrites; choose a name with --as"
+                f"{entry.name!r} is now a Redis string, which a restore never overwrites; restore it with --as"
             )
         kind = "queue" if isinstance(entry, QueueEntry) else "topic"
         nodes_to_avoid = self._metadata.unreachable_nodes()

@@ -5,17 +5,29 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from msgspec import UNSET, convert, to_builtins
+from msgspec import UNSET, ValidationError, convert, to_builtins
 
-from node.broker.service import BrokerContext, BrokerService
-from plait.wire.backup.restores import RestoreJob, RestoreRequest, RestoreSource
-from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError
+from node.advice import Advice
+from node.broker.service import BrokerContext, BrokerService, spawned
+from plait.common.times import describe_age
+from plait.wire.backup.restores import ArchivedNames, NamesQuery, RestoreJob, RestoreRequest, RestoreSource
+from plait.wire.errors import AlreadyExists, BadRequest, NotFound, OutcomeUnknown, PlaitError, Unavailable
 from replication.peers.peers import Handler
 from replication.runtime.peer_messages import Message
 
 CHANNEL = "restores"
 """Peer channel. Only a node with an archive serves it (server/archive.py)."""
 ASK_MS = 2_000
+READ_MS = 8_000
+"""For a request that reads the archive."""
+POLL_MS = 500
+SILENT_POLLS_MAX = 20
+"""A restore that no node has listed for this many polls has an unknown outcome."""
+NO_ARCHIVE = "no reachable node has an archive"
+
+
+class RestoreFailed(PlaitError):
+    code = "failed"
 
 
 class ListRestores(Message):
@@ -39,8 +51,17 @@ class StartRestore(Message):
     """The fields of a `RestoreRequest`."""
 
 
+class ListNames(Message):
+    """Reads a checkpoint. The result is its `ArchivedNames`."""
+
+    TAG = "names"
+    IGNORES_EXTRA = True
+    query: dict[str, Any]
+    """The fields of a `NamesQuery`."""
+
+
 class RestoreResult(Message):
-    """The response to all three requests."""
+    """The response to each of these requests."""
 
     IGNORES_EXTRA = True
     fields: dict[str, Any]
@@ -75,7 +96,7 @@ class ArchiveRestores(BrokerService):
             raise BadRequest("give either a time or a checkpoint's number; nothing was restored")
         jobs = await self._jobs_by_node()
         if not jobs:
-            raise NotFound("no reachable node has an archive; start the nodes with --archive URL")
+            raise NotFound(f"{NO_ARCHIVE}; start the nodes with --archive URL")
         busy = [node for node, node_jobs in jobs.items() if any(job.state == "running" for job in node_jobs)]
         await self._metadata.read_barrier()
         existing = self._catalogue.topic(request.new_name)
@@ -86,6 +107,56 @@ class ArchiveRestores(BrokerService):
             )
         target = min(busy) if busy else min(jobs)
         return convert(await self._ask(target, StartRestore(to_builtins(request))), RestoreJob)
+
+    @spawned("await restore")
+    async def wait_for(self, started: RestoreJob) -> None:
+        """Resolve when a restore is done. Reject with RestoreFailed or OutcomeUnknown."""
+        silent_polls = 0
+        while silent_polls < SILENT_POLLS_MAX:
+            await self._clock.sleep_ms(POLL_MS)
+            silent_polls += 1
+            for jobs in (await self._jobs_by_node()).values():
+                for job in jobs:
+                    if (job.request, job.started_ms) != (started.request, started.started_ms):
+                        continue
+                    if job.state == "failed":
+                        raise RestoreFailed(job.error)
+                    if job.state == "done":
+                        return
+                    silent_polls = 0
+        raise OutcomeUnknown("the node that ran the restore has stopped")
+
+    async def names(self, query: NamesQuery) -> ArchivedNames:
+        """Raises NotFound without an archive, or the error with which reading it fails."""
+        nodes = await self._jobs_by_node()
+        if not nodes:
+            raise NotFound(NO_ARCHIVE)
+        try:
+            return convert(await self._ask(min(nodes), ListNames(to_builtins(query)), READ_MS), ArchivedNames)
+        except ValidationError:
+            raise Unavailable(f"node {min(nodes)} must be upgraded to list an archive's names") from None
+
+    async def undo_outlook(self, key: str) -> Advice:
+        """Say whether a purge of a queue could be undone, after reading the checkpoint that an undo would use."""
+        if not await self._jobs_by_node():
+            text = "No reachable node has an archive, so only a backup of your own could bring the messages back."
+            return Advice("warning", "No undo", text)
+        try:
+            found = await self.names(NamesQuery(q=key))
+        except PlaitError as error:
+            return Advice("warning", "No undo", f"The archive cannot be read: {error.message}.")
+        if key not in found.names:
+            return Advice("warning", "No undo", "The archive's last checkpoint is older than this queue.")
+        now_ms = self._clock.wall_ms()
+        age = describe_age(max(0, now_ms - found.checkpoint_ms) // 1_000)
+        text = (
+            f"It can bring back the messages of the archive's last checkpoint, from {age} ago. Messages "
+            "published since then are lost for good."
+        )
+        if any(archive["late"] for archive in self._catalogue.archives.describe(now_ms, False)):
+            text += f" Backups are late: if the undo is refused, restore checkpoint {found.checkpoint}."
+            return Advice("warning", "Undo purge", text)
+        return Advice("info", "Undo purge", text)
 
     async def _jobs_by_node(self) -> dict[int, list[RestoreJob]]:
         """Return the recent restores of each node that uses the same archive as this one.
@@ -106,9 +177,9 @@ class ArchiveRestores(BrokerService):
         url = next((source.url for source in sources.values()), "")  # this node's entry comes first, if it has one
         return {node: source.restores for node, source in sources.items() if source.url == url}
 
-    async def _ask(self, node: int, request: Message) -> dict[str, Any]:
+    async def _ask(self, node: int, request: Message, timeout_ms: int = ASK_MS) -> dict[str, Any]:
         if self._local and node == self._metadata.node_id:
             head, _ = await self._local(node, request.to_head(), memoryview(b"")).wait()
         else:
-            head, _ = await self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=ASK_MS).wait()
+            head, _ = await self._peers.call(node, CHANNEL, request.to_head(), timeout_ms=timeout_ms).wait()
         return RestoreResult.from_head(head).fields

@@ -9,12 +9,12 @@ from typing import Annotated, Any
 from cyclopts import App, Parameter
 
 from plait import Client, SettingInvalid
+from plait.cli.common.advice import print_advice
 from plait.cli.common.comparison import ComparisonProgress, is_proved_equal, parse_choices, print_comparison
 from plait.cli.common.dry_run import DryRun, preview
 from plait.cli.common.options import DEFAULT_OPTIONS, Options
 from plait.cli.common.output import emit, format_age, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
-from plait.cli.common.warnings import describe_small_cluster
 from plait.common import exit_codes
 from plait.common.plural import plural
 from plait.config.values import format_size, is_none, parse_seconds, parse_size
@@ -61,7 +61,7 @@ async def status(client: Client, *, options: Options = DEFAULT_OPTIONS) -> None:
     _print_unhealthy(report)
     _print_moves(report)
     _print_leader_moves(report)
-    _print_missing(report)
+    print_advice(report.get("advice", ()))
     _print_setup_problems(report)
     _print_archives(report)
     print_comparison(report["comparison"])
@@ -209,8 +209,6 @@ def _print_unhealthy(status: Mapping[str, Any]) -> None:
     totals = f"{status['leaderless']:,} without a leader, {status['under_replicated']:,} with too few replicas"
     print()
     print_table(rows, UNHEALTHY_COLUMNS, f"partitions: {totals}; {len(rows)} listed")
-    if status["deferral"]:
-        print_line(f"deferred moves: {status['deferred_moves']:,}, while {status['deferral']}")
 
 
 def _print_moves(status: Mapping[str, Any]) -> None:
@@ -230,24 +228,6 @@ def _print_leader_moves(status: Mapping[str, Any]) -> None:
     if rows:
         print()
         print_table(rows, LEADER_MOVE_COLUMNS, "latest leader moves; each node's log has all of its own")
-    if status.get("moves_paused"):
-        age = format_age(status["moves_paused_ms"] // 1_000)
-        print_line(f"warning: automatic moves have been paused for {age}; see `plait cluster resume-moves`")
-
-
-def _print_missing(status: Mapping[str, Any]) -> None:
-    missing = [node for node in status["nodes"] if node["node"] in status.get("missing_nodes", ())]
-    if missing:
-        names = ", ".join(f"{node['node']} ({node['name']}) at {node['peer'] or '-'}" for node in missing)
-        print_line(f"missing nodes: {names}")
-        print_line("if one is running, its /readyz and its log name a refused certificate or cluster secret")
-    if len(status["nodes"]) == 2:
-        print_line(f"note: {describe_small_cluster(nodes=2)}")
-    if not status.get("has_majority", True):
-        print(
-            f"node {status['asked_node']} cannot reach a majority; start the missing nodes or, if they are lost "
-            "for good, see `plait recover --help`"
-        )
 
 
 def _print_setup_problems(status: Mapping[str, Any]) -> None:

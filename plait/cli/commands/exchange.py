@@ -13,11 +13,13 @@ from cyclopts import App, Parameter
 from plait import BadRequest, Client, Exchange, NotFound
 from plait.cli.common.completers import TargetName
 from plait.cli.common.delivery_options import DeliveryFlags
+from plait.cli.common.dry_run import DryRun, preview_loss, warning_of_dependents
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options, Pairs, parse_header
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
 from plait.client.exchange import ExchangeType
 from plait.common.plural import plural
+from plait.wire.native.requests.exchanges import DeleteExchange, Unbind
 
 app = App(name="exchange", help="Manage exchanges and their bindings, and publish to them.")
 
@@ -141,6 +143,7 @@ async def unbind(
     /,
     *,
     binding: BindingFlags = BindingFlags(),
+    dry_run: DryRun = False,
     options: Options = DEFAULT_OPTIONS,
 ) -> None:
     """Remove the binding with exactly this routing key and these arguments, if it exists.
@@ -152,11 +155,17 @@ async def unbind(
     destination
         Queue, topic or exchange that is bound.
     """
+    to = "exchange" if binding.to_exchange else "queue"
+    request = Unbind(name, destination, to, binding.routing_key, _arguments(binding.argument))
+    if dry_run:
+        await preview_loss(client, options, request)
+        return
     removed = 0
     with suppress(NotFound):
         source, target = await _ends(client, name, destination, binding)
         before = len(await source.bindings())
-        await source.unbind(target, binding.routing_key, arguments=_arguments(binding.argument))
+        async with warning_of_dependents(client, request):
+            await source.unbind(target, binding.routing_key, arguments=request.arguments)
         removed = before  # an auto-delete exchange ends with its last binding
         removed -= len(await source.bindings())
     text = f"unbound {destination} from exchange {name}" if removed > 0 else "there is no such binding"
@@ -166,7 +175,13 @@ async def unbind(
 @app.command
 @connected
 async def delete(
-    client: Client, name: str, /, *, if_unused: Flag = False, options: Options = DEFAULT_OPTIONS
+    client: Client,
+    name: str,
+    /,
+    *,
+    if_unused: Flag = False,
+    dry_run: DryRun = False,
+    options: Options = DEFAULT_OPTIONS,
 ) -> None:
     """Delete an exchange and its bindings, if it exists.
 
@@ -181,7 +196,11 @@ async def delete(
         exchange = await client.exchange(name)
     except NotFound:
         emit(options, {"deleted": name, "existed": False}, f"there is no exchange {name}")
-    else:
+        return
+    if dry_run:
+        await preview_loss(client, options, DeleteExchange(name, if_unused))
+        return
+    async with warning_of_dependents(client, DeleteExchange(name, if_unused)):
         await exchange.delete(if_unused=if_unused)
         emit(options, {"deleted": name, "existed": True}, f"deleted exchange {name}")
 

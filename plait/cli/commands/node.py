@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Literal
 
 import anyio
@@ -79,8 +80,7 @@ async def _set_state(
     result: dict[str, Any] = {"node": node, "state": state}
     outcome = ": complete" if wait else ""
     while state != "active" and not _is_removed(status := await client.cluster_status(), node):
-        warning = _warning(status, node, state)
-        if warning and warning not in warned:
+        for warning in sorted(set(_warnings(status, node)) - warned):
             print_error(f"warning: {warning}")
             warned.add(warning)
         if not wait:
@@ -102,15 +102,12 @@ def _warn_without_failover(status: dict[str, Any], leaving: int) -> None:
         print_error(f"warning: {describe_small_cluster(remaining)}")
 
 
-def _warning(status: dict[str, Any], node: int, state: str) -> str:
-    if status.get("deferral"):
-        return f"moves are deferred while {status['deferral']}; see `plait cluster status`"
-    missing = status.get("missing_nodes", ())
-    if missing and status.get("leaderless"):
-        return "partitions without a leader cannot move until they elect one; see `plait cluster status`"
-    if state == "draining" and missing and node not in missing:
-        return f"other nodes are down, so stopping node {node} may stop partitions; see `plait cluster status`"
-    return ""
+def _warnings(status: dict[str, Any], node: int) -> Iterator[str]:
+    """Yield the broker's advice on this node, and on the cluster while nodes are missing."""
+    for advice in status.get("advice", ()):
+        is_relevant = advice["node"] == node or (not advice["node"] and status["missing_nodes"])
+        if is_relevant and advice["severity"] != "info":
+            yield f"{advice['title']}. {advice['text']}"
 
 
 def _host_of(status: dict[str, Any], node: int) -> int:

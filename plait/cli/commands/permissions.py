@@ -61,9 +61,13 @@ def grant(
 
     async def work(client: Client) -> None:
         effects = await _effects_of_groups(client, name, group, remove=False)
+        namespace = client._connection.namespace
+        is_new = bool(namespace) and all(each["name"] != namespace for each in await client.namespaces())
         permissions = await client.grant(
             name, read=read, write=write, configure=configure, view=view, group=group, create=create
         )
+        if is_new:
+            print_error(f"note: there was no namespace {namespace}, so this has created it")
         _report(options, name, permissions, effects)
 
     return with_client(options, work)

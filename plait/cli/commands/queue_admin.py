@@ -13,6 +13,7 @@ from plait import Client, Consumer, Queue
 from plait.cli.commands.browse import Idle
 from plait.cli.commands.consume import Printer
 from plait.cli.common.completers import QueueName, SubscriptionName, TargetName
+from plait.cli.common.dry_run import DryRun, preview_loss
 from plait.cli.common.options import DEFAULT_OPTIONS, Flag, Options
 from plait.cli.common.output import emit, print_json
 from plait.cli.common.session import confirm, connected, usage_error, with_client
@@ -21,6 +22,7 @@ from plait.common import exit_codes
 from plait.common.escaping import escape
 from plait.common.plural import plural
 from plait.common.progress import Progress
+from plait.wire.native.requests.queue_admin import Purge
 
 NO_ORIGIN = "not dead-lettered, so the origin is unknown; pass --to QUEUE"
 
@@ -34,7 +36,13 @@ class ClaimOptions:
 
 
 def purge(
-    name: QueueName, /, *, leased: Flag = False, yes: Flag = False, options: Options = DEFAULT_OPTIONS
+    name: QueueName,
+    /,
+    *,
+    leased: Flag = False,
+    yes: Flag = False,
+    dry_run: DryRun = False,
+    options: Options = DEFAULT_OPTIONS,
 ) -> int:
     """Delete all messages of a queue except those delivered and awaiting acknowledgement.
 
@@ -49,6 +57,8 @@ def purge(
     yes
         Skip the confirmation prompt.
     """
+    if dry_run:
+        return with_client(options, lambda client: preview_loss(client, options, Purge(name, [], leased)))
     which = "all messages" if leased else "all unleased messages"
     if not yes:
         exit_code = confirm(f"Permanently delete {which} of queue {name}?")

@@ -15,7 +15,7 @@ from cyclopts import App
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common import warnings
 from plait.cli.common.completers import QueueName, TopicName
-from plait.cli.common.dry_run import DryRun, preview
+from plait.cli.common.dry_run import DryRun, preview, preview_loss, warning_of_dependents
 from plait.cli.common.options import DEFAULT_OPTIONS, NOT_GIVEN, Options
 from plait.cli.common.output import emit, print_json, print_line, print_table
 from plait.cli.common.session import connected, usage_error, with_client
@@ -25,7 +25,7 @@ from plait.common.exit_codes import print_error
 from plait.common.plural import plural
 from plait.config.values import BOOLEANS, format_duration, format_size, is_none, parse_duration_ms, parse_size
 from plait.wire.errors import PlaitError
-from plait.wire.native.requests.core import Change
+from plait.wire.native.requests.core import Change, Delete
 from plait.wire.queue_arguments import given_arguments, inexact_settings
 from plait.wire.setting_limits import RATE_LIMITS
 
@@ -188,12 +188,15 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
 
 
 @connected
-async def delete(client: Client, options: Options, kind: Kind, name: str) -> None:
+async def delete(client: Client, options: Options, kind: Kind, name: str, dry_run: bool) -> None:
     """Delete a queue or topic. Fails if `kind` is "queue" but `name` is a topic, or the reverse."""
     item = await open_existing(client, kind, name)
-    await item.delete()
-    emit(options, {"deleted": name}, f"deleted {kind} {name}")
-    await warnings.warn_deleted_target(client, name)
+    if dry_run:
+        await preview_loss(client, options, Delete(name))
+        return
+    async with warning_of_dependents(client, Delete(name)):
+        await item.delete()
+        emit(options, {"deleted": name}, f"deleted {kind} {name}")
 
 
 async def warn_missing_dead_letter_queue(client: Client, queue: str | None) -> None:
@@ -441,7 +444,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         return change(options, kind, name, settings, dry_run)
 
     @_command(app, kind, "delete", f"Delete a {kind} and all its messages.")
-    def delete_(name: str, /, *, options: Options = DEFAULT_OPTIONS) -> int:
+    def delete_(name: str, /, *, dry_run: DryRun = False, options: Options = DEFAULT_OPTIONS) -> int:
         """Delete a queue or topic.
 
         Parameters
@@ -449,7 +452,7 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         name
             Queue or topic name.
         """
-        return delete(options, kind, name)
+        return delete(options, kind, name, dry_run)
 
 
 def change(options: Options, kind: Kind, name: str, texts: Sequence[str], dry_run: bool) -> int:
@@ -483,6 +486,7 @@ async def pause(client: Client, options: Options, name: str, *, paused: bool) ->
     description = await client.change(name, paused=paused)
     if options.json:
         print_json(description.details)
-    else:
-        summary = "paused" if paused else "resumed"
-        print_line(f"{summary} queue {name}")
+    elif description.settings["paused"] == paused:
+        print_line(f"{'paused' if paused else 'resumed'} queue {name}")
+    else:  # the broker's warning names the policy
+        print_line(f"queue {name} is still {'running' if paused else 'paused'}")

@@ -29,6 +29,7 @@ from plait.cli.commands.resource import (
 )
 from plait.cli.commands.subscription_admin import pause, purge, resume
 from plait.cli.common.completers import QueueName, SubscriptionName, TopicName
+from plait.cli.common.dry_run import DryRun, preview_loss
 from plait.cli.common.filter_options import FilterFlags
 from plait.cli.common.options import (
     DEFAULT_OPTIONS,
@@ -42,6 +43,7 @@ from plait.cli.common.stuck import print_stuck, require_quorum
 from plait.cli.common.warnings import backlog_of, warn_failures, warn_missing_targets
 from plait.client.queues.browse import Browsable
 from plait.client.topics.shared_subscription import SharedOptions
+from plait.wire.native.requests.subscriptions import Unsubscribe
 
 app = App(name="subscription", help="Manage the subscriptions of a topic.")
 app.command(pause)
@@ -221,6 +223,7 @@ async def delete(
     /,
     *,
     kind: Kind | None = None,
+    dry_run: DryRun = False,
     options: Options = DEFAULT_OPTIONS,
 ) -> None:
     """Delete a subscription and notify its consumers.
@@ -234,7 +237,13 @@ async def delete(
     kind
         Subscription type: stream (stored offsets) or shared (queue-like). Needed only if NAME exists as both.
     """
-    await (await client.topic(topic, create=False)).delete_subscription(name, kind=kind)
+    handle = await client.topic(topic, create=False)
+    if dry_run:
+        kinds = [each["kind"] for each in await handle.subscriptions() if each["subscription"] == name]
+        is_shared = kind == "shared" if kind else "shared" in kinds
+        await preview_loss(client, options, Unsubscribe(topic, name, is_shared))
+        return
+    await handle.delete_subscription(name, kind=kind)
     emit(options, {"deleted": name}, f"deleted subscription {name} of topic {topic}")
 
 

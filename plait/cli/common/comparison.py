@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from plait.cli.common.advice import print_advice
 from plait.cli.common.output import format_age, print_line
 from plait.common.plural import plural
 from plait.common.progress import Progress
@@ -68,13 +68,7 @@ def print_comparison(comparison: Mapping[str, Any]) -> None:
             print_line(f"{group['partition']} was not compared: {group['reason']}")
         if unlisted := last["unknown"] - len(last["unknown_groups"]):
             print_line(f"not compared, and not listed: {plural(unlisted, 'Raft group')}")
-    if comparison["late"]:
-        print_line("no comparison has covered every replica for too long; run `plait cluster compare`")
-    for mismatch in comparison["mismatches"]:
-        print_line(_describe_mismatch(mismatch))
-    listed = [mismatch for mismatch in comparison["mismatches"] if mismatch["state"] != "repaired"]
-    if unlisted := comparison["mismatched"] - len(listed):
-        print_line(f"the replicas of {plural(unlisted, 'more partition')} differ")
+    print_advice(comparison.get("advice", ()))
 
 
 def _describe_counts(last: Mapping[str, Any]) -> str:
@@ -86,30 +80,3 @@ def _describe_counts(last: Mapping[str, Any]) -> str:
     if last["unreplicated"]:
         counts.append(f"{last['unreplicated']:,} with one replica")
     return ", ".join(counts)
-
-
-def _describe_mismatch(mismatch: Mapping[str, Any]) -> str:
-    name = mismatch["partition"]
-    sides = " against ".join(_describe_nodes(side) for side in mismatch["sides"])
-    age = format_age(mismatch["age_ms"] // 1_000)
-    found = f"the replicas of {name} were found to differ {age} ago ({sides})"
-    if mismatch["state"] == "no majority" and mismatch["kept_node"]:
-        return (
-            f"{found}; they will be rebuilt from node {mismatch['kept_node']}, as chosen, once all are reachable"
-        )
-    if mismatch["state"] == "no majority":
-        command = f"plait cluster compare --keep {shlex.quote(name)}=NODE"
-        return f"{found}, and no majority agrees; node {mismatch['leader']} last led; choose one with `{command}`"
-    if mismatch["state"] == "rebuilding":
-        return f"{found}; rebuilding on {_describe_nodes(mismatch['rebuilt'])}"
-    outcome = "were repaired" if mismatch["rebuilt"] else "are equal again"
-    if mismatch["kept_node"]:
-        outcome += f" from node {mismatch['kept_node']}, as chosen"
-    if not mismatch["copies"]:
-        return f"{found}, and {outcome}"
-    places = ", ".join(f"{copy['files']} on node {copy['node']}" for copy in mismatch["copies"])
-    return f"{found}, and {outcome}; the old state is in {places}"
-
-
-def _describe_nodes(nodes: Sequence[int]) -> str:
-    return f"{'node' if len(nodes) == 1 else 'nodes'} {', '.join(map(str, nodes))}"

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any
 
+import trio
 from cyclopts import Parameter
 from msgspec.structs import replace
 
-from plait import Client
+from plait import Client, PlaitError
 from plait.cli.common.options import Flag, Options
-from plait.cli.common.output import print_json, print_table
+from plait.cli.common.output import print_json, print_line, print_table
 from plait.client.network.connection import LONG_REQUEST_S
+from plait.common.exit_codes import print_error
 from plait.common.plural import plural
 from plait.wire.native.declaration import Request
 from plait.wire.native.frames import encode_plain
@@ -20,6 +24,7 @@ from plait.wire.native.responses import Described
 DryRun = Annotated[
     Flag, Parameter(help="Change nothing. List the affected queues and the messages that would go.")
 ]
+DEPENDENTS_S = 3.0
 
 
 async def long_request(client: Client, request: Request, payload: bytes) -> dict[str, Any]:
@@ -43,6 +48,28 @@ async def preview(client: Client, options: Options, request: Request) -> None:
         print_json(report)
     else:
         print_preview(report)
+
+
+async def preview_loss(client: Client, options: Options, request: Request) -> None:
+    """Print what a deletion or a purge would lose."""
+    loss = await try_request(client, request)
+    if options.json:
+        print_json(loss)
+        return
+    print_line(f"dry run: {loss['summary']}")
+    for sentence in (*loss["consequences"], *loss["dependents"]):
+        print_line(sentence)
+
+
+@asynccontextmanager
+async def warning_of_dependents(client: Client, request: Request) -> AsyncIterator[None]:
+    """Once the block has carried out a deletion, print what that has taken from other queues and exchanges."""
+    dependents = []
+    with trio.move_on_after(DEPENDENTS_S), suppress(PlaitError):  # the deletion must not depend on its preview
+        dependents = (await try_request(client, request))["dependents"]
+    yield
+    for sentence in dependents:
+        print_error(f"warning: {sentence}")
 
 
 def print_preview(report: dict[str, Any]) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from plait.cli.common.options import Options
 from plait.common.escaping import escape, escape_json
+from plait.common.times import describe_age
 
 RIGHT = "right"
 LEFT = "left"
@@ -112,15 +113,4 @@ def _is_number(value: Any) -> bool:
 
 
 def format_age(seconds: int | None) -> str | None:
-    """Format a duration with its two largest units, such as "3d 4h"."""
-    if seconds is None:
-        return None
-    parts: list[str] = []
-    for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
-        count, seconds = divmod(seconds, size)
-        is_leading_zero = count == 0 and not parts
-        if not is_leading_zero or unit == "s":
-            parts.append(f"{count}{unit}")
-        if len(parts) == 2:
-            break
-    return " ".join(parts)
+    return None if seconds is None else describe_age(seconds)

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from typing import Any
 
-import trio
-
-from plait import Client, Description, PlaitError, Topic
 from plait.common.exit_codes import print_error
 from plait.common.plural import plural
 
@@ -17,8 +13,6 @@ FAILOVER_NODES = 3
 """The fewest nodes that survive the loss of one."""
 DAMAGED = "damaged"
 """Replaces a figure that would omit the messages of a damaged partition."""
-SEARCH_S = 3.0
-"""Time limit for the search for users of a dead-letter queue, which an unavailable topic would otherwise stall."""
 
 
 class WarningPrinter(logging.Handler):
@@ -63,28 +57,6 @@ def warn_missing_target(target: str, source: str) -> None:
         f"warning: {source} uses the dead-letter queue {target}, which does not exist; its dead letters are kept "
         "until you create that queue or set another"
     )
-
-
-async def warn_deleted_target(client: Client, name: str) -> None:
-    """Warn about each queue and subscription that uses the deleted queue `name` as its dead-letter queue."""
-
-    async def check_topic(description: Description) -> None:
-        with suppress(PlaitError):
-            for subscription in await Topic(client, description).subscriptions():
-                if subscription.get("settings", {}).get("dead_letter") == name:
-                    warn_missing_target(
-                        name, f"subscription {subscription['subscription']} of topic {description.name}"
-                    )
-
-    # The deletion has succeeded, so a failed search must not fail the command. The broker logs the same warning.
-    with trio.move_on_after(SEARCH_S), suppress(PlaitError):
-        listed = await client.list()
-        for description in listed:
-            if description.settings.get("dead_letter") == name:
-                warn_missing_target(name, f"queue {description.name}")
-        for description in listed:
-            if description.kind == "topic":
-                await check_topic(description)
 
 
 def describe_small_cluster(nodes: int) -> str:

@@ -49,3 +49,20 @@ class RestoreSource(Struct):
     restores: list[RestoreJob]
     oldest_ms: int | None = None
     error: str = ""
+
+
+class NamesQuery(Struct, frozen=True, forbid_unknown_fields=True):
+    """Chooses a checkpoint as a restore does. `q` is text that the names must contain."""
+
+    q: Annotated[str, Meta(max_length=1_000)] = ""
+    at_ms: Annotated[int, Meta(ge=0, le=TIME_MS_MAX)] | None = None
+    checkpoint: Annotated[int, Meta(ge=1, lt=1 << 32)] | None = None
+
+
+class ArchivedNames(Struct, frozen=True):
+    """Up to 100 of a checkpoint's `total` matching queues and topics, the shortest names first."""
+
+    names: list[str]
+    total: int
+    checkpoint: int
+    checkpoint_ms: int

@@ -73,8 +73,8 @@ def test_deleting_a_dead_letter_queue_in_use_warns(cli: CommandLine) -> None:
         client.topic("sales").create_subscription("billing", dead_letter="failed")
         assert "dead_letter_missing" not in source.describe().details
     cli.run("queue", "delete", "failed")
-    assert "queue source uses the dead-letter queue failed" in cli.aside
-    assert "subscription billing of topic sales uses" in cli.aside
+    assert "queue 'source' would no longer send all its dead letters to 'failed'" in cli.aside
+    assert "subscription 'billing' of 'sales' would no longer send" in cli.aside
     for command in ("queue describe source", "topic describe sales"):
         cli.run(*command.split())
         assert "dead-letter queue failed, which does not exist" in cli.aside

@@ -37,7 +37,7 @@ def test_a_maintenance_window(brokers, tmp_path):
     with plait.blocking.connect(brokers.native[1]) as client:
         client.topic("events", partitions=6)
         assert "automatic moves are paused" in command.run("cluster", "pause-moves")
-        assert "automatic moves have been paused for" in command.run("cluster", "status")
+        assert "Automatic moves have been paused for" in command.run("cluster", "status")
         _, text = trio.run(brokers.page, 1, "/metrics")
         metrics = dict(line.rsplit(" ", 1) for line in text.splitlines())
         assert metrics["plait_moves_paused"] == "1"

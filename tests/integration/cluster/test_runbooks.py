@@ -119,8 +119,8 @@ def test_status_names_the_missing_nodes_before_and_after_a_restart(machines, tmp
     status = json.loads(cli(server, "cluster", "status", "--json").stdout)
     assert (status["has_majority"], status["missing_nodes"]) == (False, [2, 3])
     shown = cli(server, "cluster", "status").stdout
-    assert f"missing nodes: 2 (node-2) at {second.peer}, 3 (node-3) at {third.peer}" in shown
-    assert "node 1 cannot reach a majority" in shown
+    assert f"Start nodes 2 (node-2) at {second.peer}, 3 (node-3) at {third.peer}" in shown
+    assert "Publishing has stopped. Node 1 cannot reach a majority" in shown
 
     survivor.kill()
     survivor.start(*flags)

@@ -65,9 +65,7 @@ def test_majority_repairs_and_a_missing_node_is_no_success(brokers):
 
         assert code == 0
         assert "10 Raft groups equal" in output
-        assert re.search(
-            r"jobs/0 were found to differ .* \(nodes 1, 2 against node 3\), and were repaired", output
-        )
+        assert re.search(r"jobs/0 differed. Found .*: nodes 1, 2 against node 3. They were repaired", output)
         assert "diverged/group-9-* on node 3" in CommandLine(brokers.addresses).run("cluster", "status")
         assert list(brokers.nodes[3].folder.glob("**/diverged/group-9-*.state"))
         assert [metric(brokers, node, "plait_raft_mismatches_total") for node in NODES] == [1, 1, 1]
@@ -94,11 +92,10 @@ def test_without_a_majority_every_view_says_what_to_do(brokers, tab):  # noqa: F
     assert (code, [each["state"] for each in mismatches]) == (1, ["no majority"] * on_mutant)
     assert metric(brokers, 1, "plait_raft_mismatched_groups") == on_mutant
     name = mismatches[0]["partition"]
-    assert f"`plait cluster compare --keep '{name}'=NODE`" in CommandLine(brokers.addresses).run(
-        "cluster", "status"
-    )
+    assert f"plait cluster compare '--keep={name}=" in CommandLine(brokers.addresses).run("cluster", "status")
     tab.goto(f"http://{brokers.http[1]}/")
     expect(notice(tab, "Cluster degraded")).to_contain_text(f"Partitions whose replicas differ: {on_mutant}.")
+    expect(notice(tab, f"The replicas of {name} differ")).to_contain_text("No majority agrees")
     tab.get_by_role("link", name="See the nodes").click()
     expect(notice(tab, f"The replicas of {name} differ")).to_contain_text(f"compare '--keep={name}=")
     expect(tab.get_by_role("region", name="Comparison of replicas")).to_contain_text(f"{on_mutant} different")

@@ -81,7 +81,8 @@ def test_exchanges_bindings_and_policies(api, client):
     api.post("exchanges", name="events", type="topic")
     binding = {"source": "events", "destination": "bound", "to": "queue", "routing_key": "a.*", "arguments": {}}
     api.post("bindings", **binding)
-    assert api.get("queues/bound/bindings")["bindings"] == api.get("exchanges/events")["bindings"] == [binding]
+    assert api.get("exchanges/events")["bindings"] == [binding]
+    assert api.get("queues/bound/bindings")["bindings"] == [binding | {"namespace": ""}]
     assert api.post("exchanges/events/messages", routing_key="a.b", value="x") == {"routed": 1}
     api.post("bindings/delete", **binding)
     assert api.get("queues/bound/bindings")["bindings"] == []
@@ -104,7 +105,7 @@ def test_users_permissions_and_quotas(api, broker):
     assert api.request("POST", "users", {"name": "ann", "password": "other"}).refusal == (409, "already_exists")
     api.patch("users/ann", tags=["monitoring"])
     api.patch("users/ann", password=PASSWORD)
-    api.put("users/ann/permissions", namespace="shop", read=["*"], configure=["*"])
+    api.put("users/ann/permissions", namespace="shop", read=["*"], configure=["*"], create_namespace=True)
     api.put("users/ann/permissions", namespace="shop", read=["*"], configure=["own*"])
     found = api.get("users/ann")
     assert (found["tags"], found["permissions"][0]["configure"]) == (["monitoring"], ["own*"])
@@ -279,7 +280,7 @@ def test_the_remaining_operations_match_their_description(api, client):
 @pytest.mark.verify
 def test_history_has_only_what_the_user_may_see(api, client, broker):
     api.post("users", name="bob", password=PASSWORD)
-    api.put("users/bob/permissions", namespace="bank", view=["seen"])
+    api.put("users/bob/permissions", create_namespace=True, namespace="bank", view=["seen"])
     for name in ("bank.seen", "bank.hidden", "bank.hidden"):
         client.queue(name).publish(b"x")
     bob = log_in(broker, "bob")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 
 import trio
@@ -16,6 +17,18 @@ from plait.wire.backup.restores import RestoreJob
 from plait.wire.errors import PlaitError
 
 REPORT_S = 0.25
+_FIELD_OF_FLAG = {
+    "--as": "a new name",
+    "--checkpoint": "the checkpoint number",
+    "--into": "the option to add to an existing queue",
+    "--only": "the name",
+}
+_QUOTED_OR_FLAG = re.compile(r"""(?<!\w)(?:'[^']*'|"[^"]*"|`[^`]*`)|(?<!\S)--[a-z-]+""")
+
+
+def without_flags(message: str) -> str:
+    """Reword an error of `plait restore` for a request, which has fields and no flags."""
+    return _QUOTED_OR_FLAG.sub(lambda found: _FIELD_OF_FLAG.get(found[0], found[0]), message)
 
 
 async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
@@ -44,7 +57,7 @@ async def _restore(cluster: Cluster, pipe: Pipe, arguments: bytearray) -> None:
             job.state = "done"
         except PlaitError as error:
             job.state = "failed"
-            job.error = error.message
+            job.error = without_flags(error.message)
 
 
 if __name__ == "__main__":

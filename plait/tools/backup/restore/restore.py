@@ -207,7 +207,7 @@ class Restore:
             cause = f"the cluster has {abridged(list(live.values()))}, and a restore never overwrites live data"
             if len(live) == len(names):
                 raise AlreadyExists(
-                    f"{cause}; nothing was written: restore one under a new name with --as, "
+                    f"{cause}; nothing was written: restore one with --as, "
                     "or add a queue's messages to it with --into"
                 )
             self.warnings.append(f"{cause}; only the others were restored")

@@ -10,7 +10,7 @@ import trio
 from plait.wire.errors import PlaitError
 
 if TYPE_CHECKING:
-    from node.comparison.report import ComparisonStatus
+    from node.comparison.results import ComparisonStatus
     from tests.sim.cluster.brokers.world import BrokerWorld
 
 POLL_S = 0.2

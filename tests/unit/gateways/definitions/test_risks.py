@@ -41,7 +41,7 @@ def plan_of(*files, state=None):
 
 
 def as_text(notes):
-    return "\n".join(f"{place} {message}" for place, message in notes)
+    return "\n".join(f"{note.place} {note.message}" for note in notes)
 
 
 def bound(kind, *bindings, more=""):

@@ -1,7 +1,8 @@
 """What the status says about a mismatch."""
 
 from cluster.model.comparison_commands import RecordMismatch
-from node.comparison.report import KeptCopy, describe_comparisons
+from node.comparison.report import describe_comparisons
+from node.comparison.results import KeptCopy
 from tests.unit.cluster.placement.world import World
 
 
