@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+from playwright.sync_api import expect
+
 from tests.integration.cli.command_line import environment
 
 
@@ -54,5 +56,30 @@ def act(page, action, fields=None):
     button(page.locator(".page-header"), action).click()
     dialog = page.get_by_role("dialog")
     for label, value in (fields or {}).items():
-        dialog.get_by_role("textbox", name=label).fill(value)
+        dialog.get_by_role("textbox", name=label).or_(dialog.get_by_role("combobox", name=label)).fill(value)
+    expect(dialog.get_by_text("Loading…")).to_have_count(0)
     button(dialog, action).click()
+
+
+def fill(page, fields):
+    """Fill in the open dialog, by the fields' names in the request."""
+    dialog = page.get_by_role("dialog")
+    dialog.wait_for()
+    for name, value in fields.items():
+        field = dialog.locator(f'[name="{name}"]')
+        if not field.is_visible():
+            dialog.locator("summary").click()
+        if isinstance(value, bool):
+            field.set_checked(value)
+        elif field.evaluate("field => field.tagName") == "SELECT":
+            field.select_option(value)
+        else:
+            field.fill(value)
+    return dialog
+
+
+def submit(page, action, fields=None, scope=None):
+    button(scope or page, action).click()
+    dialog = fill(page, fields or {})
+    dialog.locator("button.primary").click()
+    dialog.wait_for(state="detached")

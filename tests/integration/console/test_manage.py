@@ -5,7 +5,7 @@ import redis
 from playwright.sync_api import expect
 
 import plait.blocking
-from tests.integration.console.pages import button, link, notice, row, stat, visit
+from tests.integration.console.pages import button, fill, link, notice, row, stat, submit, visit
 from tests.integration.http.client import Api
 from tests.integration.secured import running
 
@@ -41,36 +41,12 @@ def log_in(page, broker, path, user="admin"):
     button(page, "Log in").click()
 
 
-def fill(page, fields):
-    """Fill in the open dialog, by the fields' names in the request."""
-    dialog = page.get_by_role("dialog")
-    dialog.wait_for()
-    for name, value in fields.items():
-        field = dialog.locator(f'[name="{name}"]')
-        if not field.is_visible():
-            dialog.locator("summary").click()
-        if isinstance(value, bool):
-            field.set_checked(value)
-        elif field.evaluate("field => field.tagName") == "SELECT":
-            field.select_option(value)
-        else:
-            field.fill(value)
-    return dialog
-
-
-def submit(page, action, fields=None, scope=None):
-    button(scope or page, action).click()
-    dialog = fill(page, fields or {})
-    dialog.locator("button.primary").click()
-    dialog.wait_for(state="detached")
-
-
 def test_queue_with_a_hostile_name_is_created_changed_bound_and_deleted(page, broker, api):
     log_in(page, broker, "queues")
     button(page, "Create queue").click()
     dialog = fill(page, {"name": HOSTILE, "settings.lease_ms": "soon"})
     button(dialog, "Create").click()
-    expect(notice(page, "lease_ms must be a value such as 30s")).to_be_visible()
+    expect(notice(page, "lease_ms is 'soon': expected a duration such as")).to_be_visible()
     fill(page, {"settings.lease_ms": "1.5m", "settings.max_backlog_bytes": "2MiB", "settings.overflow": "block"})
     button(dialog, "Create").click()
     notice(page, "is ready").get_by_role("link").click()
@@ -88,7 +64,7 @@ def test_queue_with_a_hostile_name_is_created_changed_bound_and_deleted(page, br
     api.post(f"{path}/messages", value="x")
     expect(stat(page, "Backlog")).to_have_text("1")
     button(page, "Delete").click()
-    expect(dialog).to_contain_text("about 1 message and its bindings")
+    expect(dialog).to_contain_text("with 1 message and its bindings")
     button(fill(page, {"name": HOSTILE}), "Delete").click()
     page.get_by_role("heading", name="Queues", level=1).wait_for()
     assert api.request("GET", path).status == 404
@@ -173,7 +149,7 @@ def test_new_user_may_do_only_what_was_granted(page, broker, api):
     log_in(page, broker, "users")
     submit(page, "Create user", {"name": "ann", "password": PASSWORD})
     link(row(page, "ann"), "ann").click()
-    submit(page, "Set permissions", {"namespace": "shop", "configure": "own*\nmine"})
+    submit(page, "Set permissions", {"namespace": "shop", "configure": "own*\nmine", "create_namespace": True})
     submit(page, "Set permissions", {"read": "fixed"})
     row(page, "(default)").wait_for()
     submit(page, "Edit", {"write": "own*"}, row(page, "shop"))
@@ -197,7 +173,7 @@ def test_new_user_may_do_only_what_was_granted(page, broker, api):
 
 def test_a_button_stays_with_its_row_when_a_refresh_inserts_another(page, broker, api):
     api.post("users", name="bob", password=PASSWORD)
-    api.put("users/bob/permissions", namespace="shop", read=["*"])
+    api.put("users/bob/permissions", namespace="shop", read=["*"], create_namespace=True)
     log_in(page, broker, "users/bob")
     button(row(page, "shop"), "Edit").focus()
     api.put("users/bob/permissions", namespace="", read=["*"])

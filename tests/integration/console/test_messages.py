@@ -194,7 +194,7 @@ def test_console_searches_and_seeks(events, page, url):
     page.get_by_label("Header").fill("shop=us")
     page.keyboard.press("Enter")
     expect(page.locator("tbody tr")).to_have_count(2)
-    expect(page.get_by_text("Scanned 30 messages; none left.")).to_be_visible()
+    expect(page.get_by_text("Scanned 60 messages; none left.")).to_be_visible()
 
 
 @pytest.mark.verify

@@ -4,8 +4,9 @@ import { SchemaDialog } from "../components/form.js";
 import { act, actAndAwaitFigures, apiUrl, request } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
-function report(onDone, text, { warnings = [] }) {
-  if (warnings.length) onDone(html`${text} Note: ${warnings.join("; ")}.`, "warning");
+/** Show `text` for a request that had its full effect. Otherwise show `opening` and the broker's warnings. */
+export function report(onDone, text, { warnings = [] }, opening = html`${text} Note:`) {
+  if (warnings.length) onDone(html`${opening} ${warnings.join("; ")}.`, "warning");
   else onDone(text);
 }
 
@@ -28,7 +29,8 @@ export function creation(noun, type, { list = [] } = {}) {
 /** Returns the action that edits settings. `settingsOf(target)` gives them, or null without a quorum. */
 export function editing(type, settingsOf = (target) => target.settings) {
   function Form({ path, target, onDone, onClose }) {
-    const send = async (body) => report(onDone, "Saved the settings.", await act(path, body, "PATCH"));
+    const send = async (body) =>
+      report(onDone, "Saved the settings.", await act(path, body, "PATCH"), "Saved, but");
     const settings = settingsOf(target);
     const fromPolicies = Object.keys(target.setting_sources ?? {});
     // Only queues and topics have `settings.partitions`, and only their changes can be previewed.

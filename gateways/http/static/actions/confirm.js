@@ -1,9 +1,11 @@
 // The confirmation of an action that loses messages or cannot be undone.
+import { Loss } from "../components/advice.js";
 import { Field } from "../components/basics.js";
 import { FormDialog } from "../components/dialog.js";
 import { actAndAwaitFigures, apiUrl } from "../lib/api.js";
 import { visible } from "../lib/format.js";
 import { html } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
 import { href } from "../lib/router.js";
 
 /** Runs `action` once the user has typed `name`, exactly or as the console shows it. */
@@ -20,11 +22,13 @@ export function TypeToConfirm({ verb, name, action, onClose, children }) {
   `;
 }
 
+const PreviewedLoss = ({ url }) => html`<${Loss} resource=${useResource(url)} />`;
+
 /**
- * The action that deletes a page's object and returns to its list. `loses(target)` returns a sentence on what is
- * lost, and `query(target)` the query parameters of the request.
+ * The action that deletes a page's object and returns to its list. The broker says what is lost, unless the object
+ * holds no messages and `loses(target)` returns a sentence. `query(target)` gives the requests' query parameters.
  */
-export function deletion(loses, query = () => ({})) {
+export function deletion({ loses, query = () => ({}) } = {}) {
   function Form({ path, target, onClose }) {
     async function send() {
       const { hash } = location;
@@ -35,7 +39,12 @@ export function deletion(loses, query = () => ({})) {
     }
     return html`
       <${TypeToConfirm} verb="Delete" name=${target.name} action=${send} onClose=${onClose}>
-        <p>${loses(target)} Only a backup or archive can undo it.</p>
+        ${
+          loses
+            ? html`<p>${loses(target)}</p>`
+            : html`<${PreviewedLoss} url=${apiUrl([...path, "deletion-preview"], query(target))} />`
+        }
+        <p>Only a backup or archive can undo it.</p>
       <//>
     `;
   }

@@ -16,7 +16,7 @@ function parseHeaders(text) {
   );
 }
 
-const number = (text, scale = 1) => (text ? Math.round(Number(text) * scale) : undefined);
+const number = (text) => (text ? Number(text) : undefined);
 
 const requestBody = (fields) => ({
   ...(fields.base64 ? { value_base64: fields.body.replace(/\s/g, "") } : { value: fields.body }),
@@ -25,14 +25,14 @@ const requestBody = (fields) => ({
   routing_key: fields.routing_key,
   partition: number(fields.partition),
   priority: number(fields.priority),
-  delay_ms: number(fields.delay_s, 1000),
-  ttl_ms: number(fields.ttl_s, 1000),
+  delay_ms: fields.delay?.trim() || undefined,
+  ttl_ms: fields.ttl?.trim() || undefined,
 });
 
 const OPTIONS = {
   queues: () => html`
-    <${Field} name="Delay (s)"><input name="delay_s" type="number" min="0" step="any" /><//>
-    <${Field} name="TTL (s)"><input name="ttl_s" type="number" min="0" step="any" /><//>
+    <${Field} name="Delay"><input name="delay" placeholder="Such as 30s" /><//>
+    <${Field} name="TTL"><input name="ttl" placeholder="Such as 1h30m" /><//>
     <${Field} name="Priority"><input name="priority" type="number" min="0" /><//>
   `,
   topics: () => html`<${Field} name="Partition"><input name="partition" type="number" min="0" /><//>`,

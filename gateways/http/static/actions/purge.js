@@ -1,40 +1,39 @@
 // Delete the messages of a queue, or skip those of a shared subscription.
-import { actAndAwaitFigures } from "../lib/api.js";
-import { count, plural } from "../lib/format.js";
-import { html } from "../lib/preact.js";
+import { Loss } from "../components/advice.js";
+import { actAndAwaitFigures, apiUrl } from "../lib/api.js";
+import { plural } from "../lib/format.js";
+import { html, useState } from "../lib/preact.js";
+import { useResource } from "../lib/requests.js";
 import { TypeToConfirm } from "./confirm.js";
 import { rememberPurge, UndoOutlook, undoPurge } from "./undo.js";
 
-export const about = (number, noun) => (number == null ? `all ${noun}s` : `about ${plural(number, noun)}`);
-
-const QueueEffect = ({ target, target: { backlog, leased } }) => html`
-  <p>This deletes ${about(backlog == null ? null : backlog - leased, "waiting message")}.</p>
-  <${UndoOutlook} target=${target} />
-  <label class="inline">
-    <input type="checkbox" name="leased" />
-    Also delete messages in flight (${count(leased)})
-  </label>
-`;
-
-const SubscriptionEffect = ({ target }) => html`
-  <p>
-    This subscription skips ${about(target.backlog, "message")}, including those in flight. They stay in the topic for
-    other subscriptions.
-  </p>
-`;
-
 function Form({ path, target, onDone, onClose }) {
   const isQueue = path[0] === "queues";
-  async function send({ leased }) {
-    // The checkbox gives "on" or undefined. Send true, or leave the field out.
-    const { purged, started_ms } = await actAndAwaitFigures([...path, "purge"], { leased: leased && true });
+  const [leased, setLeased] = useState(undefined); // true, or left out of the requests
+  const previewUrl = apiUrl([...path, "purge-preview"], { leased });
+  const preview = useResource(previewUrl);
+  async function send() {
+    if (!preview.data || preview.url !== previewUrl) throw new Error("Wait until the messages have been counted.");
+    // With `before`, messages that came after the count on display stay.
+    const body = { leased, before: preview.data.before };
+    const { purged, started_ms } = await actAndAwaitFigures([...path, "purge"], body);
     const canUndo = isQueue && purged > 0;
     if (canUndo) rememberPurge(path[1], started_ms);
     onDone(`Purged ${plural(purged, "message")}.`, "good", canUndo && { action: undoPurge, path, target });
   }
   return html`
     <${TypeToConfirm} verb="Purge" name=${target.name} action=${send} onClose=${onClose}>
-      <${isQueue ? QueueEffect : SubscriptionEffect} target=${target} />
+      <${Loss} resource=${preview} />
+      ${
+        isQueue &&
+        html`
+          <${UndoOutlook} path=${path} />
+          <label class="inline">
+            <input type="checkbox" onChange=${(event) => setLeased(event.target.checked || undefined)} />
+            Also delete messages in flight
+          </label>
+        `
+      }
     <//>
   `;
 }

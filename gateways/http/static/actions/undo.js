@@ -1,23 +1,17 @@
 // Undo the purge of a queue, by adding the messages that it had at a checkpoint of the archive.
-import { Field, Notice } from "../components/basics.js";
+import { Advice } from "../components/advice.js";
+import { Field } from "../components/basics.js";
 import { Command } from "../components/command.js";
 import { Dialog, FormDialog } from "../components/dialog.js";
 import { Failure, Loaded } from "../components/failure.js";
 import { act, apiUrl } from "../lib/api.js";
-import { duration, time } from "../lib/format.js";
+import { time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { currentRoute, href } from "../lib/router.js";
 
+const OUTLOOK_REFRESH_MS = 10_000;
 const NO_ARCHIVE = "No reachable node has an archive, so the console cannot undo a purge.";
-
-const useArchive = () => useResource(apiUrl(["archive"]), { everyMs: 0, refreshOn: null });
-
-/** The status of the archive that a restore would read. `plait backup` can write one that no node has. */
-function archiveOf({ source, archives }) {
-  const written = archives.filter(({ role }) => role === "archive");
-  return source ? written.find(({ url }) => url === source.url) : written[0];
-}
 
 /** The archive knows a queue by its name with the namespace. */
 function fullName(name) {
@@ -34,28 +28,11 @@ const lastPurgeMs = (name) => Number(sessionStorage.getItem(purgeKey(name)));
 /** The value of a datetime-local input. */
 const inputTime = (ms) => new Date(ms).toLocaleString("sv").replace(" ", "T");
 
-function ArchiveOutlook() {
-  const { data, error } = useArchive();
-  if (error) return html`<${Failure} error=${error} />`;
-  if (!data) return html`<p class="muted">Looking for an archive…</p>`;
-  const archive = archiveOf(data);
-  if (!archive && !data.source)
-    return html`<${Notice} tone="warning" title="No undo">${NO_ARCHIVE} Only a backup of your own could.<//>`;
-  if (!archive?.checkpoint)
-    return html`<${Notice} tone="warning" title="No undo">The archive has no checkpoint yet.<//>`;
-  return html`
-    <${Notice} tone=${archive.late ? "warning" : "neutral"}>
-      <b>Undo purge</b> can bring back the messages of the archive's last checkpoint, from${" "}
-      ${duration(archive.age_ms)} ago. Messages published since then are lost for good.
-      ${archive.late && ` The archive is late: if the undo is refused, restore checkpoint ${archive.checkpoint} on the Archive page.`}
-    <//>
-  `;
-}
-
 /** Says, before a purge, whether it could be undone. */
-export function UndoOutlook({ target }) {
-  if (target.denied.restore) return html`<p>Only an administrator can undo it, and only from an archive or backup.</p>`;
-  return html`<${ArchiveOutlook} />`;
+export function UndoOutlook({ path }) {
+  const { data, error } = useResource(apiUrl([...path, "undo-outlook"]), { everyMs: OUTLOOK_REFRESH_MS });
+  if (error) return html`<${Failure} error=${error} />`;
+  return data ? html`<${Advice} ...${data} />` : html`<p class="muted">Looking for an archive…</p>`;
 }
 
 /** For an archive that the nodes cannot read. */
@@ -97,15 +74,15 @@ function RestoreForm({ title, name, purgedMs, oldestMs, onClose }) {
 }
 
 function Form({ path, onClose }) {
-  const resource = useArchive();
+  const resource = useResource(apiUrl(["archive"]), { everyMs: 0, refreshOn: null });
   const purgedMs = lastPurgeMs(path[1]);
   const name = fullName(path[1]);
   const title = `Undo a purge of ${name}`;
   if (!resource.data && !resource.error) return null;
   const source = resource.data?.source;
   if (source) return html`<${RestoreForm} ...${{ title, name, purgedMs, onClose }} oldestMs=${source.oldest_ms} />`;
-  function explain(found) {
-    const archive = archiveOf(found);
+  function explain({ archives }) {
+    const archive = archives.find(({ role }) => role === "archive"); // `plait backup` can write one that no node has
     if (archive?.checkpoint) return html`<${RestoreCommand} url=${archive.url} name=${name} purgedMs=${purgedMs} />`;
     return html`<p>${NO_ARCHIVE} To undo later ones, start the nodes with <code>--archive URL</code>.</p>`;
   }

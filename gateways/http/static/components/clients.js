@@ -5,7 +5,9 @@ import { Badge, Link } from "./basics.js";
 
 const textColumn = (title, field) => ({ title, sort: field, cell: (row) => text(row[field]) });
 
-const Address = ({ of: { address } }) => html`<${Link} to=${["connections"]} query=${{ q: address }}>${address}<//>`;
+// The connection may belong to another namespace than the selected one.
+const Address = ({ of: { address } }) =>
+  html`<${Link} to=${["connections"]} query=${{ q: address, namespace: "" }}>${address}<//>`;
 
 export const CLIENT_COLUMNS = [
   { title: "Protocol", sort: "protocol", cell: (row) => html`<${Badge}>${protocol(row.protocol)}<//>` },

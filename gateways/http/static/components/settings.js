@@ -4,7 +4,7 @@ import { html } from "../lib/preact.js";
 import { formatQuantity } from "../lib/units.js";
 import { Card, Empty, Facts } from "./basics.js";
 
-function show(name, value) {
+export function showSetting(name, value) {
   if (value === null) return "none";
   if (typeof value === "number" && name.endsWith("_ms")) return formatQuantity(value, "milliseconds");
   if (typeof value === "number" && name.endsWith("_bytes")) return formatQuantity(value, "bytes");
@@ -16,7 +16,7 @@ export function Settings({ title = "Settings", values, sources }) {
   const source = (name) => sources?.[name] && html` <span class="muted">from ${sources[name]}</span>`;
   const items = Object.entries(values ?? {}).map(([name, value]) => [
     name,
-    html`<code>${show(name, value)}</code>${source(name)}`,
+    html`<code>${showSetting(name, value)}</code>${source(name)}`,
   ]);
   return (
     values &&

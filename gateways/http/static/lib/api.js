@@ -1,8 +1,9 @@
 // Client for the JSON API, which docs/reference/http-api.md describes.
-import { address, currentRoute } from "./router.js";
+import { address, currentRoute, href } from "./router.js";
 
 // The token is not a cookie, because browsers send cookies to every port of a host.
 const TOKEN_KEY = "plait.token";
+const USER_KEY = "plait.user";
 const TIMEOUT_MS = 30_000;
 const SAMPLE_WAIT_MS = 5000;
 const SAMPLE_POLL_MS = 150;
@@ -42,7 +43,7 @@ export async function request(method, url, body) {
     const outcome = method === "GET" ? "Retrying." : "The request may or may not have taken effect.";
     throw new ApiError("unreachable", `No response from the API at ${location.host}. ${outcome}`);
   }
-  if (response.status === 401 && token) setToken(null);
+  if (response.status === 401 && token) forgetToken();
   if (!response.ok) throw new ApiError(result.code ?? "failed", result.error ?? `HTTP status ${response.status}`);
   return result;
 }
@@ -72,9 +73,8 @@ export async function actAndAwaitFigures(path, body = {}, method = "POST") {
   return result;
 }
 
-function setToken(token) {
-  if (token) sessionStorage.setItem(TOKEN_KEY, token);
-  else sessionStorage.removeItem(TOKEN_KEY);
+function forgetToken() {
+  sessionStorage.removeItem(TOKEN_KEY);
   dispatchEvent(new Event(SESSION_CHANGED));
 }
 
@@ -82,10 +82,27 @@ export const OPENAPI_URL = "/api/v1/openapi.json";
 export const SESSION_URL = "/api/v1/session";
 
 export async function logIn(user, password) {
-  setToken((await request("POST", SESSION_URL, { user, password })).token);
+  const { token } = await request("POST", SESSION_URL, { user, password });
+  const previous = sessionStorage.getItem(USER_KEY);
+  sessionStorage.setItem(USER_KEY, user);
+  sessionStorage.setItem(TOKEN_KEY, token);
+  try {
+    openOwnNamespace(await request("GET", SESSION_URL), previous !== null && previous !== user);
+  } finally {
+    dispatchEvent(new Event(SESSION_CHANGED));
+  }
+}
+
+/** A link to an object or a namespace is kept, unless another user has left it in this tab. */
+function openOwnNamespace({ start_namespace: namespace, namespaces }, followsOtherUser) {
+  const { path, query } = currentRoute();
+  const isLink = path.length > 1 || query.namespace;
+  const isOwn = namespaces.includes(query.namespace ?? "");
+  if (isLink && isOwn && !followsOtherUser) return;
+  location.replace(isLink ? href(path.slice(0, 1), { namespace }) : href(path, { ...query, namespace }));
 }
 
 export async function logOut() {
   await request("DELETE", SESSION_URL, {}).catch(() => {}); // Forget the token even if the broker is down.
-  setToken(null);
+  forgetToken();
 }

@@ -1,5 +1,5 @@
 // Converts between a request body and the texts of a form, by the body's JSON Schema.
-import { formatQuantity, parseQuantity, unitExample } from "./units.js";
+import { formatQuantity } from "./units.js";
 
 /** Describe the properties of an object's schema. A nested object becomes a field that has `fields` of its own. */
 export function fieldsOf({ properties, required = [] }, prefix = "") {
@@ -33,9 +33,12 @@ function exactNumber(_, value) {
   return value;
 }
 
+/** A Number would round an integer above 2^53. */
+const exactInteger = (digits) => JSON.rawJSON?.(digits) ?? Number(digits);
+
 /** Parse a field's text. `before` is its previous value: a list's unchanged lines keep their spaces. */
 function fromText(field, text, before) {
-  const { name, types, unit } = field;
+  const { name, types } = field;
   if (field.type === "boolean") return text === "on";
   if (field.enum) return field.enum.find((each) => String(each) === text);
   if (field.type === "array")
@@ -57,11 +60,9 @@ function fromText(field, text, before) {
   }
   if (!types.includes("integer")) return text === '""' && quotesEmpty(field) ? "" : text;
   if (text.trim() === "none" && types.includes("null")) return null;
-  // A field that takes a number or a string keeps any text that is not a number.
-  const value = parseQuantity(text.trim(), unit) ?? (types.includes("string") ? text : undefined);
-  if (value !== undefined) return value;
-  const expected = unitExample(unit) ? `a value such as ${unitExample(unit)}` : "a whole number";
-  throw new Error(`${name} must be ${expected}, not "${text}".`);
+  if (/^-?(0|[1-9]\d*)$/.test(text.trim())) return exactInteger(text.trim());
+  if (types.includes("string")) return text; // The broker parses values such as 1h30m.
+  throw new Error(`${name} must be a whole number, not "${text}".`);
 }
 
 /** The text that a field starts with. Only a list of choices or a checkbox starts with its default. */

@@ -10,8 +10,9 @@ const RETRIED_CODES = ["unreachable", "unavailable", "timed_out"];
  * GET a URL, and return { data, error }. Load it again `everyMs` after each response, and after the event
  * `refreshOn`. If `everyMs` is 0, only a temporary error is retried by a timer.
  * The last data stays after an error, and while the same path loads with another query string.
+ * A preview that takes a `body` is POSTed.
  */
-export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGED } = {}) {
+export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGED, body } = {}) {
   const [state, setState] = useState({});
   const path = url.split("?")[0];
   useEffect(() => {
@@ -20,7 +21,7 @@ export function useResource(url, { everyMs = REFRESH_MS, refreshOn = DATA_CHANGE
     async function load() {
       clearTimeout(timer);
       const number = ++latest;
-      const result = await request("GET", url).then(
+      const result = await request(body ? "POST" : "GET", url, body).then(
         (data) => ({ data }),
         (error) => ({ error }),
       );

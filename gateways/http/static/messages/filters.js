@@ -40,7 +40,8 @@ export function Filters({ isTopic, query, onSearch }) {
   `;
   const field = (name, title, more) =>
     html`<input name=${name} aria-label=${title} placeholder=${title} defaultValue=${query[name]} ...${more} />`;
-  // Entering a time chooses the order that starts there.
+  // Entering a time or an offset chooses the order that starts there.
+  const choosesOrder = (order) => (event) => event.target.value && (event.target.form.elements.order.value = order);
   const timeField = (name, title, order) => html`
     <label class="inline">
       ${title}
@@ -49,7 +50,7 @@ export function Filters({ isTopic, query, onSearch }) {
         step="1"
         name=${name}
         defaultValue=${localTime(query[`${name}_ms`])}
-        onInput=${({ target }) => target.value && (target.form.elements.order.value = order)}
+        onInput=${choosesOrder(order)}
       />
     </label>
   `;
@@ -67,7 +68,12 @@ export function Filters({ isTopic, query, onSearch }) {
       <div class="row">
         ${timeField("since", "From", "oldest")} ${timeField("until", "Before", "newest")}
         ${field("partition", "Partition", { size: 6, pattern: "[0-9]*" })}
-        ${field("offset", "Offset", { size: 6, pattern: "-?[0-9]*", title: "-10 is ten before the end" })}
+        ${field("offset", "Offset", {
+          size: 6,
+          pattern: "-?[0-9]*",
+          title: "-10 is ten before the end",
+          onInput: choosesOrder("oldest"),
+        })}
         ${
           !isTopic &&
           html`

@@ -6,7 +6,7 @@ import { Failure, Loaded } from "../components/failure.js";
 import { Table } from "../components/table.js";
 import { act, apiUrl } from "../lib/api.js";
 import { duration, label, plural, time } from "../lib/format.js";
-import { html } from "../lib/preact.js";
+import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { Archives } from "./nodes.js";
 
@@ -15,28 +15,46 @@ const NO_ARCHIVE = "No reachable node has an archive. Start the nodes with --arc
 const UTC_TIME = /\d{4}-\d\d-\d\dT[\d:.]+Z/g;
 const TONES = { done: "good", failed: "bad" };
 
+/** The checkpoint that the form's fields choose. */
+const checkpointOf = ({ at, checkpoint }) => ({
+  at_ms: at ? new Date(at).getTime() : null,
+  checkpoint: checkpoint ? Number(checkpoint) : undefined,
+});
+
+/** Suggests the names in the checkpoint that `fields` choose. */
+function NameField({ fields }) {
+  const url = apiUrl(["archive", "names"], { q: fields.name, ...checkpointOf(fields) });
+  const { data, error } = useResource(url, { everyMs: 0, refreshOn: null });
+  const found = data && `Checkpoint ${data.checkpoint} has ${plural(data.total, "such name")}.`;
+  return html`
+    <${Field} name="Name in the archive" hint="With its namespace, as in shop.orders. ${error?.message ?? found ?? ""}">
+      <input name="name" list="archived-names" autocomplete="off" required />
+    <//>
+    <datalist id="archived-names">${data?.names.map((name) => html`<option value=${name} />`)}</datalist>
+  `;
+}
+
 function Restore({ path, target: { oldest_ms }, onClose }) {
-  const send = ({ at, checkpoint, into_existing, ...names }) =>
-    act([...path, "restores"], {
-      ...names,
-      at_ms: at ? new Date(at).getTime() : null,
-      checkpoint: checkpoint ? Number(checkpoint) : undefined,
-      into_existing: into_existing ? true : undefined,
-    });
+  const [fields, setFields] = useState({});
+  const remember = ({ target }) => setFields(Object.fromEntries(new FormData(target.form)));
+  const send = ({ name, new_name, into_existing, ...rest }) =>
+    act([...path, "restores"], { name, new_name, ...checkpointOf(rest), into_existing: into_existing && true });
   const range = oldest_ms ? ` The oldest is of ${time(oldest_ms)}.` : "";
   return html`
     <${FormDialog} title="Restore a queue or topic" verb="Restore" action=${send} onClose=${onClose}>
       <p>This overwrites nothing. Messages consumed since the checkpoint come back too.</p>
-      <${Field} name="Name in the archive" hint="With its namespace, as in shop.orders"><input name="name" required /><//>
-      <${Field} name="Restore as" hint="With its namespace"><input name="new_name" required /><//>
-      <label class="inline">
-        <input type="checkbox" name="into_existing" />
-        That queue exists: add the messages to it, to undo a purge
-      </label>
-      <${Field} name="Local time" hint="Uses the last checkpoint up to then. Empty: the latest.${range}">
-        <input name="at" type="datetime-local" step="1" />
-      <//>
-      <${Field} name="Checkpoint number" hint="In place of a time"><input name="checkpoint" type="number" min="1" /><//>
+      <div class="stack" onChange=${remember}>
+        <${NameField} fields=${fields} />
+        <${Field} name="Restore as" hint="With its namespace"><input name="new_name" required /><//>
+        <label class="inline">
+          <input type="checkbox" name="into_existing" />
+          That queue exists: add the messages to it, to undo a purge
+        </label>
+        <${Field} name="Local time" hint="Uses the last checkpoint up to then. Empty: the latest.${range}">
+          <input name="at" type="datetime-local" step="1" />
+        <//>
+        <${Field} name="Checkpoint number" hint="In place of a time"><input name="checkpoint" type="number" min="1" /><//>
+      </div>
     <//>
   `;
 }
@@ -119,6 +137,7 @@ export function Archive({ path }) {
         <${Names} title="Expiry is paused" names=${found.expiry_paused} columns=${[NAME, resume]}>
           No message expires here, not even a new one, until you resume expiry.
         <//>
+        ${found.archives.map(({ url, error }) => error && html`<${Notice} tone="warning" title=${url}>${error}<//>`)}
         ${found.archives.length > 0 && html`<${Archives} archives=${found.archives} />`}
       `}
     <//>

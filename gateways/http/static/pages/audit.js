@@ -12,12 +12,10 @@ const action = (row) => {
 
 const COLUMNS = [
   { title: "Time", sort: "time_ms", cell: (row) => time(row.time_ms) },
-  column("User", "user"),
-  column("Token of", "subject", "wrap"),
-  { title: "Action", sort: "action", cell: action },
+  { ...column("User", "user", "wrap"), below: column("Token of", "subject") },
+  { ...column("From", "source"), below: column("Protocol", "protocol") },
+  { title: "Action", style: "wrap", sort: "action", cell: action },
   column("Target", "target", "wrap"),
-  column("From", "source"),
-  column("Protocol", "protocol"),
   column("Details", "details", "wrap"),
 ];
 

@@ -10,7 +10,7 @@ import { Loaded } from "../components/failure.js";
 import { ListPage } from "../components/list.js";
 import { Settings } from "../components/settings.js";
 import { apiUrl } from "../lib/api.js";
-import { count, label, plural, rate, text } from "../lib/format.js";
+import { count, label, rate, text } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 
@@ -37,10 +37,7 @@ const RATES_NOTE =
   " Rates are unknown while a node is down.";
 
 const create = creation("exchange", "CreateExchange");
-const remove = deletion(
-  ({ bindings }) =>
-    `This deletes the exchange and ${bindings ? plural(bindings.length, "binding") : "its bindings"}, and publishing to it fails. Queues keep their messages.`,
-);
+const remove = deletion();
 
 export function Exchanges({ query, session }) {
   const showsAll = !query.namespace && session.namespaces.length > 1;

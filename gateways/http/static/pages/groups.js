@@ -45,10 +45,10 @@ const OFFSET_COLUMNS = [
 
 const ACTIONS = [
   resetOffsets,
-  deletion(
-    ({ offsets }) =>
+  deletion({
+    loses: ({ offsets }) =>
       `This deletes the group's offsets in ${plural(offsets.length, "partition")}. Its members must have left.`,
-  ),
+  }),
 ];
 
 export const Groups = () => html`

@@ -1,4 +1,4 @@
-// The login form. The address does not change, so the requested page opens afterwards.
+// The login form. The requested page opens afterwards.
 import { Field } from "../components/basics.js";
 import { Failure } from "../components/failure.js";
 import { Brand } from "../components/sidebar.js";

@@ -1,11 +1,12 @@
 // The nodes of the cluster and the health of their replicas.
 // A shard is one of several broker processes on a host, and has its own node id. The catalogue is the cluster's
 // replicated metadata. An archive is a continuous backup.
+import { AdviceList } from "../components/advice.js";
 import { Badge, Card, Notice, PageHeader, Stats } from "../components/basics.js";
-import { Comparison, Mismatches } from "../components/comparison.js";
+import { Comparison } from "../components/comparison.js";
 import { Loaded } from "../components/failure.js";
 import { Mirrors } from "../components/mirrors.js";
-import { DeferredMoves, Drains, Moves, PausedMoves } from "../components/moves.js";
+import { Moves } from "../components/moves.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
 import { count, duration, label, nodeList, plural, size, text } from "../lib/format.js";
@@ -89,10 +90,8 @@ const ARCHIVE_COLUMNS = [
   numberColumn("Interval", "interval_ms", (interval) => duration(interval || null)), // 0 means that there is none.
 ];
 
-export const Archives = ({ archives }) => html`
-  ${archives.map(({ url, error }) => error && html`<${Notice} tone="warning" title=${url}>${error}<//>`)}
-  <${Card} title="Archives"><${Table} columns=${ARCHIVE_COLUMNS} rows=${archives} /><//>
-`;
+export const Archives = ({ archives }) =>
+  html`<${Card} title="Archives"><${Table} columns=${ARCHIVE_COLUMNS} rows=${archives} /><//>`;
 
 const Unhealthy = ({ status }) => html`
   <${Card} title="Partitions that lack a leader or replicas">
@@ -150,14 +149,11 @@ function Cluster({ status }) {
     ["Failed replicas", count(total("fenced")), total("fenced") ? "bad" : null],
   ];
   return html`
-    <${Mismatches} comparison=${status.comparison} />
-    <${PausedMoves} status=${status} />
+    <${AdviceList} items=${[...status.advice, ...status.comparison.advice]} />
     <${SetupProblems} status=${status} />
     ${nodes.map(
       (node) => html`<${Problems} node=${node} />`,
     )}
-    <${DeferredMoves} status=${status} />
-    <${Drains} status=${status} />
     <${Stats} items=${stats} />
     <section class="card list"><${Table} columns=${NODE_COLUMNS} rows=${nodes} /></section>
     ${sharded.length > 0 && html`<${Card} title="Shards"><${Table} columns=${SHARD_COLUMNS} rows=${sharded} /><//>`}

@@ -1,4 +1,5 @@
 // The start page: totals, live charts, and the queues and subscriptions that need attention.
+import { AdviceList } from "../components/advice.js";
 import { Card, Link, Notice, PageHeader, Stats } from "../components/basics.js";
 import { Chart, RateChart } from "../components/chart.js";
 import { QUEUE_COLUMNS, SUBSCRIPTION_COLUMNS } from "../components/columns.js";
@@ -11,6 +12,7 @@ import { useResource } from "../lib/requests.js";
 import { usePoints, useRowRates } from "../lib/series.js";
 
 const TOP_ROWS = 5;
+const ADVICE_REFRESH_MS = 5000;
 
 function Health({ totals }) {
   const { missing_nodes: missing, unavailable_partitions: down, under_replicated_partitions: behind } = totals;
@@ -79,8 +81,10 @@ function Totals({ totals }) {
 
 export function Overview() {
   const resource = useResource(apiUrl(["overview"]));
+  const advised = useResource(apiUrl(["advice"]), { everyMs: ADVICE_REFRESH_MS });
   return html`
     <${PageHeader} title="Overview" />
+    <${AdviceList} items=${advised.error ? [] : (advised.data?.advice ?? [])} />
     <${Loaded} resource=${resource}>
       ${(totals) => html`<${Totals} totals=${totals} />`}
     <//>

@@ -3,6 +3,7 @@ import { Badge } from "../components/basics.js";
 import { FormDialog } from "../components/dialog.js";
 import { SchemaDialog } from "../components/form.js";
 import { ListPage } from "../components/list.js";
+import { showSetting } from "../components/settings.js";
 import { numberColumn } from "../components/table.js";
 import { act, apiUrl, request } from "../lib/api.js";
 import { label } from "../lib/format.js";
@@ -15,7 +16,8 @@ const COLUMNS = [
   {
     title: "Definition",
     style: "wrap",
-    cell: (row) => Object.entries(row.definition).map(([key, value]) => html`<div><code>${key}: ${value}</code></div>`),
+    cell: ({ definition }) =>
+      Object.entries(definition).map(([key, value]) => html`<div><code>${key}: ${showSetting(key, value)}</code></div>`),
   },
   numberColumn("Priority", "priority", String), // `String` is the formatter, so the number is shown as it is.
 ];

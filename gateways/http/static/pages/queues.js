@@ -4,7 +4,7 @@ import { creation, editing } from "../actions/configure.js";
 import { deletion } from "../actions/confirm.js";
 import { pauseOrResume } from "../actions/pause.js";
 import { publish } from "../actions/publish.js";
-import { about, purge } from "../actions/purge.js";
+import { purge } from "../actions/purge.js";
 import { redrive, RedriveProgress } from "../actions/redrive.js";
 import { undoPurge } from "../actions/undo.js";
 import { Link, Stats, Tabs } from "../components/basics.js";
@@ -19,7 +19,7 @@ import { Discarded, Settings } from "../components/settings.js";
 import { Tenants } from "../components/tenants.js";
 import { StuckReasons } from "../components/status.js";
 import { apiUrl } from "../lib/api.js";
-import { count, duration, plural, size } from "../lib/format.js";
+import { count, duration, size } from "../lib/format.js";
 import { html, useEffect } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { href } from "../lib/router.js";
@@ -39,10 +39,7 @@ const TABS = {
 };
 const create = creation("queue", "CreateQueue");
 const edit = editing("ChangeQueue");
-const remove = deletion(({ backlog, consumers }) => {
-  const endsConsumers = consumers ? `, and ends ${plural(consumers, "consumer")}` : "";
-  return `This deletes the queue with ${about(backlog, "message")} and its bindings${endsConsumers}.`;
-});
+const remove = deletion();
 
 export const Queues = () => html`
   <${ListPage}

@@ -3,7 +3,7 @@ import { ActionHeader } from "../actions/actions.js";
 import { editing } from "../actions/configure.js";
 import { deletion } from "../actions/confirm.js";
 import { pauseOrResume } from "../actions/pause.js";
-import { about, purge } from "../actions/purge.js";
+import { purge } from "../actions/purge.js";
 import { Link, Stats, Tabs } from "../components/basics.js";
 import { Chart } from "../components/chart.js";
 import { SUBSCRIPTION_COLUMNS, SUBSCRIPTION_KINDS } from "../components/columns.js";
@@ -30,11 +30,7 @@ const SHARED_TABS = {
 };
 
 const edit = editing("ChangeSubscription", ({ detail }) => detail?.settings);
-const remove = deletion(
-  ({ backlog }) =>
-    `This deletes the subscription's position, with its lag of ${about(backlog, "message")}. The topic keeps its messages.`,
-  ({ kind }) => ({ kind }), // the query parameters of the DELETE request
-);
+const remove = deletion({ query: ({ kind }) => ({ kind }) });
 
 /** A "shared" subscription is consumed like a queue. A "stream" subscription is only a set of committed offsets. */
 function actionsOf({ kind, detail } = {}) {

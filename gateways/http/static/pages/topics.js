@@ -3,7 +3,6 @@ import { ActionHeader } from "../actions/actions.js";
 import { creation, editing } from "../actions/configure.js";
 import { deletion } from "../actions/confirm.js";
 import { publish } from "../actions/publish.js";
-import { about } from "../actions/purge.js";
 import { Card, Link, Stats, Tabs } from "../components/basics.js";
 import { BindingsTo } from "../components/bindings.js";
 import { Chart, RateChart } from "../components/chart.js";
@@ -22,7 +21,7 @@ import { Settings } from "../components/settings.js";
 import { StuckReasons } from "../components/status.js";
 import { numberColumn, Table } from "../components/table.js";
 import { apiUrl } from "../lib/api.js";
-import { count, plural, size } from "../lib/format.js";
+import { count, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
 import { usePoints, useRowRates } from "../lib/series.js";
@@ -35,10 +34,7 @@ const ACTIONS = [
   // `list` extends the page's path, so this request goes to topics/NAME/subscriptions.
   creation("subscription", "CreateSubscription", { list: ["subscriptions"] }),
   editing("ChangeTopic"),
-  deletion(
-    ({ records, subscriptions }) =>
-      `This deletes the topic with ${about(records, "message")}, ${plural(subscriptions.length, "subscription")} and its bindings.`,
-  ),
+  deletion(),
 ];
 const COLUMNS = [
   nameColumn("topics"),

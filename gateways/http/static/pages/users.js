@@ -1,6 +1,6 @@
 // The list of users, and one user with its permissions. On a user's page, `path` is ["users", name].
 import { ActionHeader, useActions } from "../actions/actions.js";
-import { creation } from "../actions/configure.js";
+import { creation, report } from "../actions/configure.js";
 import { deletion } from "../actions/confirm.js";
 import { Badge, Card, Facts, Link, Notice } from "../components/basics.js";
 import { nameColumn } from "../components/columns.js";
@@ -64,7 +64,7 @@ function Edit({ path, target, onDone, onClose }) {
   `;
 }
 
-function Grant({ path, target, onClose }) {
+function Grant({ path, target, onDone, onClose }) {
   const { namespace } = target;
   const isNew = namespace === undefined;
   /**
@@ -76,7 +76,8 @@ function Grant({ path, target, onClose }) {
     const { permissions } = await request("GET", apiUrl(userPath));
     const current = isNew ? {} : permissions.find((each) => each.namespace === namespace);
     const rights = RIGHTS.map((right) => [right, body[right] ?? current?.[right]]);
-    await act(path, { ...body, ...Object.fromEntries(rights) }, "PUT");
+    const result = await act(path, { ...body, ...Object.fromEntries(rights) }, "PUT");
+    report(onDone, "Saved the permissions.", result, "Nothing changed:");
   }
   return html`
     <${SchemaDialog}
@@ -84,7 +85,7 @@ function Grant({ path, target, onClose }) {
       verb="Save"
       type="SetPermissions"
       values=${target}
-      fixed=${isNew ? {} : { namespace }}
+      fixed=${isNew ? {} : { namespace, create_namespace: false }}
       onlyChanges=${!isNew}
       action=${send}
       onClose=${onClose}
@@ -144,7 +145,7 @@ function Disconnect({ path, onDone, onClose }) {
 const ACTIONS = [
   { name: "Edit", Form: Edit },
   { name: "Disconnect", Form: Disconnect },
-  deletion(() => "This closes the user's connections, and deletes its permissions and access keys."),
+  deletion({ loses: () => "This closes the user's connections, and deletes its permissions and access keys." }),
 ];
 
 export function User({ path }) {
