@@ -64,12 +64,7 @@ def job_parts() -> dict[str, str]:
 
 
 def cloud_parts() -> dict[str, str]:
-    costs = ("CPU per message, µs", BUSIEST_NODE, "Bytes between zones per message")
-    return {
-        "zones": summary("Zones", "Nodes"),
-        "regions": summary("Regions", "Nodes", *costs),
-        "slow disks": summary("Slow disks", "Nodes", *costs),
-    }
+    return {"zones": summary("Zones", "Nodes")}
 
 
 def scale_parts() -> dict[str, str]:
