@@ -59,13 +59,10 @@ def entry_table() -> str:
     )
 
 
-def backup_parts() -> dict[str, str]:
+def parts() -> dict[str, str]:
     return {
         "manifest": record_table(Manifest),
         "entries": entry_table(),
         "archive": record_table(Checkpoint, Delta),
+        "page": record_table(PartitionPage),
     }
-
-
-def export_parts() -> dict[str, str]:
-    return {"page": record_table(PartitionPage)}

@@ -8,7 +8,6 @@ from tests.tidy.repository import ROOT, text_of
 
 PAGES = {
     "README.md": readme.parts,
-    "docs/reference/backup-format.md": formats.backup_parts,
     "docs/reference/benchmarks.md": benchmarks.loopback_parts,
     "docs/reference/benchmarks-cloud.md": benchmarks.cloud_parts,
     "docs/reference/benchmarks-jobs.md": benchmarks.job_parts,
@@ -16,9 +15,9 @@ PAGES = {
     "docs/reference/commands.md": commands.parts,
     "docs/reference/limits.md": limits.parts,
     "docs/reference/metrics.md": metrics.parts,
-    "docs/reference/partition-export.md": formats.export_parts,
     "docs/reference/settings.md": settings.parts,
     "docs/reference/zones.md": rounds.parts,
+    "plait/tools/backup/README.md": formats.parts,
 }
 """Each function returns the page's generated parts by the names in their markers."""
 

@@ -1,4 +1,4 @@
-"""Saves the definitions, committed offsets and Redis strings for a backup (docs/reference/backup-format.md).
+"""Saves the definitions, committed offsets and Redis strings for a backup (plait/tools/backup/README.md).
 
 Each function captures the state immediately. Its `steps` generator encodes the captured state later, and yields
 often so that the event loop is not blocked. It returns the bytes, and the number of offsets or strings in them (0

@@ -1,6 +1,6 @@
 """The entries of a backup's definitions and offsets, as CBOR maps with a `type`.
 
-They are part of the backup format (docs/reference/backup-format.md), so a new field needs a default. They refer to
+They are part of the backup format (plait/tools/backup/README.md), so a new field needs a default. They refer to
 each other by name, because ids differ between clusters.
 
 The field `host` is a virtual host, and keeps that name because it is stored.

@@ -30,8 +30,6 @@ WITHOUT_FEATURE = {
     "benchmarks-cloud",
     "benchmarks-jobs",
     "benchmarks-scale",
-    "changelog-0.1",
-    "changelog-0.2",
     "known-issues",
 }
 TESTED_ELSEWHERE = {"cli": "tests/integration/cli/test_cli.py"}
@@ -78,12 +76,6 @@ def empty_broker(terminal, broker, client):
 def one_order(terminal, broker, client):
     terminal.connect(broker)
     client.queue("orders").publish("one order")
-
-
-def backup_directory(terminal, broker, client):
-    one_order(terminal, broker, client)
-    terminal.replacements["/backups"] = str(terminal.folder)
-    CommandLine(broker.address).run("backup", str(terminal.folder / "2026-01-31"))
 
 
 def purge_after_a_checkpoint(terminal, broker, client):
@@ -166,17 +158,15 @@ def old_kafka(terminal, *_):
 
 
 SETUPS = {
-    "backup-format": backup_directory,
     "clocks": broker_stopped_a_year_ago,
     "large-clusters": no_broker,
     "logging": silent_node,
     "metrics": one_order,
     "mirror": old_kafka,
-    "partition-export": acknowledged_leased_and_delayed,
     "permissions": users,
     "platforms": windows,
     "recovery": purge_after_a_checkpoint,
-    "restore": one_order,
+    "restore": acknowledged_leased_and_delayed,
     "settings": no_broker,
     "storage": stopped_broker,
 }

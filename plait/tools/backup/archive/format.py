@@ -1,4 +1,4 @@
-"""The records and object names of an archive: backup formats 2 and 3 (docs/reference/backup-format.md).
+"""The records and object names of an archive: backup formats 2 and 3 (plait/tools/backup/README.md).
 
     checkpoint
         index: one `SavedPart` for each Raft group

@@ -1,4 +1,4 @@
-"""Reads, writes and verifies a backup directory. The format is in docs/reference/backup-format.md."""
+"""Reads, writes and verifies a backup directory. The format is in plait/tools/backup/README.md."""
 
 from __future__ import annotations
 
