@@ -7,38 +7,10 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from tests.manual.benchmarks import RESULTS, everyday, results, summary
-from tests.manual.markdown import table, tables_in
+from tests.manual.markdown import tables_in
 from tests.tidy.repository import text_of
 
-REPLICATED_REDIS = "Redis with replicas"
-CHOSEN_IN_ZONES = {
-    "RabbitMQ": [("AMQP, 50 in flight", 3), ("AMQP, consume and ack, prefetch 1", 3)],
-    "Kafka": [
-        ("Kafka client, produce one at a time, `flush.messages=1`", 3),
-        ("Kafka Streams, exactly once, a record in each commit, `flush.messages=1`", 3),
-    ],
-    "NATS": [],
-    REPLICATED_REDIS: [("XADD, 50 connections, settled", 3)],
-    "ElasticMQ": [],
-    "Redis": [],
-}
-CHOSEN_ON_LOOPBACK = {
-    "RabbitMQ": [("AMQP, confirm and ack, 500 in flight", 3)],
-    "Kafka": [],
-    "ElasticMQ": [],
-    "Redis": [],
-}
-"""The workloads and node counts shown beside each peer's lowest ratio. moto is left out, because it is a mock."""
-SINGLE_PROCESS_PEERS = ("ElasticMQ", "Redis")
-LABELS = {
-    "1 connection": "Single publishes from one connection, with the SDK",
-    "50 connections, one queue": "Single publishes from 50 connections to one queue, with the SDK",
-    "50 connections, 50 queues": "Single publishes from 50 connections to 50 queues, with the SDK",
-    "The same; only Plait awaits each ack's sync": "Publish, deliver and ack; only Plait awaits each ack's sync",
-    "The same with `plait.Worker`": "Publish, deliver and ack, with `plait.Worker`",
-    "AMQP, confirm and ack, 500 in flight": "AMQP publish and consume, 500 in flight",
-}
-"""Names for the workloads that are unclear outside their table."""
+MOCK = "moto"
 
 
 class Rate(NamedTuple):
@@ -82,34 +54,15 @@ def read_rates(page: str) -> Rates:
     return rates
 
 
-def describe_peer(peer: str, workload: str) -> str:
-    if peer in ("Redis", REPLICATED_REDIS, "NATS") or "flush.messages" in workload:
-        return f"{peer}, syncing"
-    return peer if peer == "RabbitMQ" or ", consume," in workload else f"{peer}, which does not sync"
-
-
-def performance(in_zones: Rates, on_loopback: Rates) -> str:
-    rows = [("Zones", *row) for row in headlines(in_zones, CHOSEN_IN_ZONES)]
-    rows += [("Loopback", *row) for row in headlines(on_loopback, CHOSEN_ON_LOOPBACK)]
-    titles = ("Network", "Workload", "Peer", "Nodes, Plait / peer", "Plait's rate ÷ the peer's")
-    return table(titles, rows, numeric_columns=2)
-
-
-def zone_rates() -> Rates:
-    return read_rates(results("Zones"))
-
-
-def headlines(rates: Rates, chosen_by_peer: dict[str, list[tuple[str, int]]]) -> list[tuple[str, ...]]:
-    rows = []
-    for peer, chosen in chosen_by_peer.items():
-        lowest = min(rates[peer], key=rates[peer].__getitem__)
-        for workload, nodes in dict.fromkeys([*chosen, lowest]):
-            rate = rates[peer][workload, nodes]
-            label = re.sub(r"\bX[A-Z]+", r"`\g<0>`", LABELS.get(workload, workload))
-            sizes = f"{nodes} / {1 if peer in SINGLE_PROCESS_PEERS else nodes}"
-            ratio = f"{rate.shown}, a tie" if rate.low <= 1 <= rate.high else rate.shown
-            rows.append((label, describe_peer(peer, workload), sizes, ratio))
-    return rows
+def lowest(rates_by_network: dict[str, Rates]) -> str:
+    """Describe the lowest ratio to any peer but the mock."""
+    rate, workload, peer, network = min(
+        (rate, workload, peer, network)
+        for network, rates in rates_by_network.items()
+        for peer in rates.keys() - {MOCK}
+        for (workload, _), rate in rates[peer].items()
+    )
+    return f'{rate.shown}, for "{workload}" against {peer} {network}'
 
 
 def span(pairs: Sequence[str], digits: int) -> str:
@@ -133,7 +86,7 @@ def parts() -> dict[str, str]:
         "events": f"{demo_events():,}",
         "jobs": summary("Job stacks"),
         "everyday": everyday("Everyday operations"),
-        "performance": performance(zone_rates(), rates),
+        "lowest": lowest({"on loopback": rates, "across zones": read_rates(results("Zones"))}),
         "counts": f"{len(rabbitmq)} loopback rates compared with RabbitMQ, Plait's is higher in {higher} "
         f"and lower in {lower}",
         "memory": span([row["Idle MB per node"] for row in empty], 0),

@@ -44,4 +44,4 @@ def test_a_format_shows_a_new_field_and_its_record():
 def test_the_readme_shows_a_new_lowest_ratio():
     added = "\n\n| Plait / Redis 9 | Nodes | Rate ratio |\n|-|-|-|\n| XTRIM | 3 | **0.001** (0.001 to 1.0) |\n"
     rates = readme.read_rates(benchmarks.results("Loopback") + added)
-    assert "| `XTRIM` | Redis, syncing | 3 / 1 | 0.001, a tie |" in readme.performance(readme.zone_rates(), rates)
+    assert readme.lowest({"on loopback": rates}) == '0.001, for "XTRIM" against Redis on loopback'

@@ -5,7 +5,10 @@ from __future__ import annotations
 import ast
 import inspect
 import re
-from collections.abc import Awaitable, Callable
+import subprocess
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from types import FunctionType
 from typing import Any
@@ -14,7 +17,7 @@ import anyio
 import pytest
 
 from plait.pytest_plugin import PlaitBroker
-from tests.integration.sdk.pytest_plugin_helpers import run_pytest
+from tests.integration.sdk.pytest_plugin_helpers import environment, run_pytest
 
 pytestmark = pytest.mark.slow
 
@@ -53,13 +56,47 @@ def test_example_tests_pass(tmp_path: Path) -> None:
     assert finished.returncode == 0, finished.stdout + finished.stderr
 
 
-def test_the_first_application_passes_its_test(tmp_path):
-    text = (ROOT / "docs/build-an-application.md").read_text(encoding="utf-8")
-    worker, _, subscription, test = re.findall(r"^```py\w*\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    (tmp_path / "tasks.py").write_text(worker + subscription)
-    (tmp_path / "test_tasks.py").write_text(test)
+def blocks(page: str) -> list[str]:
+    """Return a page's Python blocks, including those that cannot run alone."""
+    return re.findall(r"^```py\w*\n(.*?)^```", (ROOT / page).read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+
+
+def test_the_first_application_passes_its_tests(tmp_path):
+    task, _, handler, _, subscription, tests = blocks("docs/build-an-application.md")
+    (tmp_path / "tasks.py").write_text(task + handler + subscription)
+    (tmp_path / "test_tasks.py").write_text(tests)
     finished = run_pytest(tmp_path)
-    assert "1 passed" in finished.stdout, finished.stdout + finished.stderr
+    assert "2 passed" in finished.stdout, finished.stdout + finished.stderr
+
+
+def test_the_readmes_task_returns_its_result(plait_broker, tmp_path):
+    module, program, _, _ = blocks("README.md")
+    with running_worker(tmp_path, "tasks", module):
+        assert output_of(tmp_path, program) == "parcel-7\n"
+
+
+def test_the_readmes_event_is_handled(plait_broker, tmp_path):
+    _, _, module, program = blocks("README.md")
+    output_of(tmp_path, module)  # creates the tables, which two processes must not do at once
+    with running_worker(tmp_path, "shop", module) as worker:
+        output_of(tmp_path, program)
+        assert worker.stdout.readline() == "charging order 7\n"
+
+
+@contextmanager
+def running_worker(folder: Path, name: str, source: str) -> Iterator[subprocess.Popen[str]]:
+    (folder / f"{name}.py").write_text(source)
+    command = [sys.executable, "-u", "-m", "plait", "worker", f"{name}:app"]
+    with subprocess.Popen(command, cwd=folder, env=environment(), stdout=subprocess.PIPE, text=True) as worker:
+        try:
+            yield worker
+        finally:
+            worker.terminate()
+
+
+def output_of(folder: Path, source: str) -> str:
+    command = [sys.executable, "-c", source]
+    return subprocess.check_output(command, cwd=folder, env=environment(), text=True, timeout=EXAMPLE_LIMIT_S)
 
 
 def run_as_program(source: str, broker: PlaitBroker) -> None:
