@@ -42,6 +42,10 @@ def task_name(function: Callable[..., Any], given: str | None) -> str:
         )
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise SettingInvalid(f"Task {name} is a generator, so calling it does nothing. Remove `yield`.")
+    if inspect.isclass(function):
+        raise SettingInvalid(
+            f"Task {name} is a class, so a job would only construct it. Pass an instance or a method."
+        )
     return name
 
 

@@ -98,6 +98,7 @@ async def destination(call: Call, name: str, *, kind: str) -> Json:
         "setting_sources": (info.setting_sources or {}) if info else None,
         "partitions_detail": info.partitions_detail if info else None,
         "discarded": (info.discarded or {}) if info else None,
+        "dead_letter_missing": bool(info and info.dead_letter_missing),
         "tenants": (info.tenants or []) if info else None,
         "detail_error": error,
     }

@@ -130,6 +130,7 @@ DestinationDetail = _variant(
     setting_sources=dict[str, str] | None,
     partitions_detail=list[results.PartitionInfo] | None,
     tenants=list[results.TenantInfo] | None,
+    dead_letter_missing=bool,
     discarded=dict[str, int] | None,
     **_DETAIL,
 )

@@ -102,6 +102,17 @@ def test_a_deletion_names_what_depends_on_it(page, open_page, api, cli):
     assert all(sentence in printed for sentence in dependents.locator("li").all_inner_texts())
 
 
+def test_a_deletion_returns_to_the_list_and_a_source_names_its_missing_target(page, open_page, api):
+    api.post("queues", name="failed")
+    api.post("queues", name="orders", settings={"dead_letter": "failed"})
+    open_page("queues/failed")
+    act(page, "Delete", {"name": "failed"})
+    link(page, "orders").wait_for()
+    expect(link(page, "failed")).to_have_count(0)
+    link(page, "orders").click()
+    expect(notice(page, "The dead-letter queue failed does not exist")).to_be_visible()
+
+
 def test_an_unreadable_archive_promises_no_undo_and_shows_on_the_overview(page, open_page, client, api, tmp_path):
     client.queue("orders").publish(b"x")
     wait_for_checkpoint(api)

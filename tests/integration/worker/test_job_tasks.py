@@ -208,3 +208,11 @@ def test_a_drain_that_waits_only_for_the_broker_blames_no_handler(plait_broker, 
     asyncio.run(main())
     assert "no handler was running" in caplog.text
     assert "Handlers were still running" not in caplog.text
+
+
+def test_a_class_is_no_task():
+    class Mailer:
+        def __call__(self) -> None: ...
+
+    with pytest.raises(plait.SettingInvalid, match="is a class"):
+        plait.Worker().task(Mailer)

@@ -2,7 +2,7 @@
 import { Loss } from "../components/advice.js";
 import { Field } from "../components/basics.js";
 import { FormDialog } from "../components/dialog.js";
-import { actAndAwaitFigures, apiUrl } from "../lib/api.js";
+import { apiUrl, awaitFigures, request } from "../lib/api.js";
 import { visible } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/requests.js";
@@ -32,10 +32,11 @@ export function deletion({ loses, query = () => ({}) } = {}) {
   function Form({ path, target, onClose }) {
     async function send() {
       const { hash } = location;
-      await actAndAwaitFigures(apiUrl(path, query(target)), undefined, "DELETE");
+      await request("DELETE", apiUrl(path, query(target)), {});
       const isStillOnPage = location.hash === hash;
       const list = path.at(-2); // such as "queues" in ["queues", name]
-      if (isStillOnPage) location.assign(href([list]));
+      if (isStillOnPage) location.assign(href([list])); // at once, or the page would say that nothing is found
+      await awaitFigures();
     }
     return html`
       <${TypeToConfirm} verb="Delete" name=${target.name} action=${send} onClose=${onClose}>

@@ -60,6 +60,12 @@ export async function act(path, body = {}, method = "POST") {
 /** Like `act`, but return only when the broker has sampled its figures again, so that they agree with the result. */
 export async function actAndAwaitFigures(path, body = {}, method = "POST") {
   const result = await request(method, urlOf(path), body);
+  await awaitFigures();
+  return result;
+}
+
+/** Refresh the page once the broker has sampled its figures again. */
+export async function awaitFigures() {
   const sampledAt = () =>
     request("GET", apiUrl(["overview"])).then(
       ({ time_ms }) => time_ms,
@@ -70,7 +76,6 @@ export async function actAndAwaitFigures(path, body = {}, method = "POST") {
   while (Date.now() < deadline && (await sampledAt()) === before)
     await new Promise((resolve) => setTimeout(resolve, SAMPLE_POLL_MS));
   dispatchEvent(new Event(DATA_CHANGED));
-  return result;
 }
 
 function forgetToken() {

@@ -7,7 +7,7 @@ import { publish } from "../actions/publish.js";
 import { purge } from "../actions/purge.js";
 import { redrive, RedriveProgress } from "../actions/redrive.js";
 import { undoPurge } from "../actions/undo.js";
-import { Link, Stats, Tabs } from "../components/basics.js";
+import { Link, Notice, Stats, Tabs } from "../components/basics.js";
 import { BindingsTo } from "../components/bindings.js";
 import { Chart, RateChart } from "../components/chart.js";
 import { QUEUE_COLUMNS } from "../components/columns.js";
@@ -65,6 +65,10 @@ function Details({ path, queue, tab }) {
   return html`
     <${StuckReasons} reasons=${queue.stuck} />
     <${Failure} error=${queue.detail_error} />
+    ${
+      queue.dead_letter_missing &&
+      html`<${Notice} tone="warning">The dead-letter queue ${queue.settings.dead_letter} does not exist. Create it.<//>`
+    }
     ${!queue.denied.redrive && html`<${RedriveProgress} path=${path} />`}
     <${Stats} items=${stats} />
     <${Tabs} path=${path} tabs=${TABS} current=${tab} denied=${queue.denied} />
