@@ -125,7 +125,7 @@ def _transaction(name):
         3,
         write,
         "group read",
-        **key,
+        **key | {"producer_id": -1},  # Plait refuses an id that it did not issue to the user, whatever the ACLs
         group_id=name,
         topics=[{"name": name, "partitions": [{}]}],
     )
