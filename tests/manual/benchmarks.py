@@ -58,6 +58,7 @@ def everyday(heading: str) -> str:
 def job_parts() -> dict[str, str]:
     return {
         "jobs": summary("Job stacks"),
+        "jobs in zones": summary("Job stacks in zones"),
         "everyday": everyday("Everyday operations"),
         "held out": everyday("Operations that were kept aside"),
     }
