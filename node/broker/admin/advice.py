@@ -20,7 +20,10 @@ def advise(status: ClusterStatus) -> Iterator[Advice]:
     if not status.has_majority:
         yield without_majority(status.asked_node)
     elif status.leaderless and status.missing_nodes:
-        text = "Publishing and deliveries have stopped in the partitions that have lost most of their replicas."
+        text = (
+            "Publishing and deliveries have stopped in the partitions that have lost most of their replicas. "
+            "They cannot move until they elect a leader."
+        )
         yield Advice("error", f"{plural(status.leaderless, 'partition')} without a leader", text, [_STATUS])
     if status.missing_nodes:
         yield _on_missing_nodes(status)

@@ -13,7 +13,7 @@ import plait
 from cluster.model.commands import Reassign
 from node.monitoring.partition_health import LISTED_UNHEALTHY
 from node.monitoring.status import CACHE_MS, CHANNEL
-from plait.cli.commands.node import _warning
+from plait.cli.commands.node import _warnings
 from replication.group.driver import Group
 from replication.peers.link import PeerLink
 from replication.runtime.promise import rejected, resolved
@@ -140,8 +140,7 @@ async def test_changes_to_a_partition_without_a_leader_warn(tmp_path: Path) -> N
         await status_when(client, lambda found: found["leaderless"] == 1)
         warnings = (await client.resize("lone", replicas=2)).details["warnings"]
         assert "the change of replicas is deferred while node 3 is down" in warnings
-        status = await client.cluster_status() | {"deferral": ""}
-        assert "partitions without a leader cannot move" in _warning(status, 3, "leaving")
+        assert "cannot move until they elect a leader" in " ".join(_warnings(await client.cluster_status(), 3))
 
 
 async def test_status_lists_a_killed_nodes_partitions_before_it_is_marked_down(tmp_path, monkeypatch):
