@@ -150,6 +150,7 @@ TRANSCRIBED = [
     (restores.ListRestores(), ["list"]),
     (restores.DescribeArchive(), ["describe"]),
     (restores.StartRestore(request={"a": 1}), ["start", {"a": 1}]),
+    (restores.ListNames(query={"a": 1}), ["names", {"a": 1}]),
     (restores.RestoreResult(fields={"a": 1}), [{"a": 1}]),
     (archive.AskArchiver(), []),
     (archive.ArchiverOffer(url="u"), ["u"]),
