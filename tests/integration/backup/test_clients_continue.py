@@ -114,7 +114,7 @@ def new(tmp_path):
 
 
 def test_after_a_restore_from_a_directory(remains, new, cli):
-    cli("restore", remains.directory, server=new)
+    cli("restore", remains.directory, "--no-pause-expiry", server=new)
     check_all_continue(new.nodes[0], remains)
 
 
