@@ -20,7 +20,3 @@ class Advice(Struct, frozen=True):
     steps: list[Step] = []
     node: int = 0
     """The node whose drain or removal this is about, or 0."""
-
-
-def name_nodes(nodes: list[int]) -> str:
-    return f"{'node' if len(nodes) == 1 else 'nodes'} {', '.join(map(str, nodes))}"

@@ -26,6 +26,7 @@ from cluster.placement.reasons import Reason
 from cluster.placement.rebalance import Move
 from cluster.placement.requested import plan_return
 from cluster.placement.usage import Survey
+from plait.common.plural import name_nodes
 from plait.wire.errors import BadRequest
 
 
@@ -239,5 +240,4 @@ def _promote(assignment: Assignment, node: int) -> Move | None:
 
 def describe_down(nodes: Sequence[int]) -> str:
     """Return "node 3 is down" or "nodes 3, 4 are down"."""
-    listed = ", ".join(map(str, nodes))
-    return f"node {listed} is down" if len(nodes) == 1 else f"nodes {listed} are down"
+    return f"{name_nodes(nodes)} {'is' if len(nodes) == 1 else 'are'} down"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.advice import Advice, Step, name_nodes
+from node.advice import Advice, Step
 from node.comparison.results import ComparisonStatus, MismatchStatus
-from plait.common.plural import plural
+from plait.common.plural import name_nodes, plural
 from plait.common.times import describe_age
 
 ADVISED_MAX = 8

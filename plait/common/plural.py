@@ -19,3 +19,8 @@ def listing(names: Sequence[str]) -> str:
     if len(names) > NAMES_SHOWN:
         return f"{shown} and {len(names) - NAMES_SHOWN:,} more"
     return shown
+
+
+def name_nodes(nodes: Sequence[int]) -> str:
+    """Return "node 3" or "nodes 3, 4"."""
+    return f"{'node' if len(nodes) == 1 else 'nodes'} {', '.join(map(str, nodes))}"

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from msgspec import UNSET
 
-from node.advice import Advice, Step, name_nodes
+from node.advice import Advice, Step
 from node.broker.results import ArchiveStatus, ClusterStatus, NodeStatus
-from plait.common.plural import plural
+from plait.common.plural import name_nodes, plural
 from plait.common.times import describe_age
 
 NAMED_MAX = 10

@@ -131,18 +131,22 @@ class ArchiveRestores(BrokerService):
         nodes = await self._jobs_by_node()
         if not nodes:
             raise NotFound(NO_ARCHIVE)
+        return await self._names_on(min(nodes), query)
+
+    async def _names_on(self, node: int, query: NamesQuery) -> ArchivedNames:
         try:
-            return convert(await self._ask(min(nodes), ListNames(to_builtins(query)), READ_MS), ArchivedNames)
+            return convert(await self._ask(node, ListNames(to_builtins(query)), READ_MS), ArchivedNames)
         except ValidationError:
-            raise Unavailable(f"node {min(nodes)} must be upgraded to list an archive's names") from None
+            raise Unavailable(f"node {node} must be upgraded to list an archive's names") from None
 
     async def undo_outlook(self, key: str) -> Advice:
         """Say whether a purge of a queue could be undone, after reading the checkpoint that an undo would use."""
-        if not await self._jobs_by_node():
+        nodes = await self._jobs_by_node()
+        if not nodes:
             text = "No reachable node has an archive, so only a backup of your own could bring the messages back."
             return Advice("warning", "No undo", text)
         try:
-            found = await self.names(NamesQuery(q=key))
+            found = await self._names_on(min(nodes), NamesQuery(q=key))
         except PlaitError as error:
             return Advice("warning", "No undo", f"The archive cannot be read: {error.message}.")
         if key not in found.names:
